@@ -105,7 +105,10 @@ impl LeaseHolder {
             let name = self.name.clone();
             let read = move |client| {
                 let name = name.clone();
-                async move { Api::<Lease>::namespaced(client, NAMESPACE).get_opt(&name).await }
+                async move {
+                    let leases = Api::<Lease>::namespaced(client, NAMESPACE);
+                    api::with_heartbeat_timeout(leases.get_opt(&name)).await
+                }
             };
             let task = tokio::spawn(self.failover.clone().to_server_that_serves(read));
             *search = Some(AbortOnDropHandle::new(task));
