@@ -182,6 +182,10 @@ impl Engine {
         self.note(failed(error))
     }
 
+    pub fn merges(&self) -> Merges {
+        self.merges
+    }
+
     /// Returns the size in bytes of the block cache that the database was opened with.
     pub fn block_cache_bytes(&self) -> usize {
         self.block_cache_bytes
