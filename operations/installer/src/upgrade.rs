@@ -119,12 +119,15 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
     let mut changes = Vec::new();
     let mut seen = BTreeMap::new();
     for staged in staged.buffered(AT_ONCE).collect::<Vec<_>>().await {
-        let (change, invocation) = staged?;
+        let (mut change, invocation) = staged?;
         let name = &change.remote.machine.name;
         if change.was_running
             && let Some(other) = seen.insert(invocation, name)
         {
             bail!("the addresses of {other} and {name} lead to the same machine");
+        }
+        if args.rollback && cluster.is_failing_master(name).await {
+            change.was_running = false;
         }
         changes.push(change);
     }

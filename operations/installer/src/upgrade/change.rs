@@ -15,7 +15,8 @@ pub struct Change<'a> {
     pub remote: Remote<'a>,
     pub from: Build,
     pub to: Build,
-    /// Whether the service was running when the change was planned. Only a rollback changes a machine whose service is not.
+    /// Whether the service was running when the change was planned. Only a rollback changes a machine whose service is not, and it
+    /// treats a master that does not serve in the same way.
     pub was_running: bool,
 }
 

@@ -118,6 +118,14 @@ impl Cluster {
         Ok(Self { machines, masters, down })
     }
 
+    /// Returns whether `name` is a master that does not serve now.
+    pub async fn is_failing_master(&self, name: &str) -> bool {
+        match self.masters.iter().find(|(master, _)| master == name) {
+            Some((_, client)) => serves_soon(client).await.is_err(),
+            None => false,
+        }
+    }
+
     /// Returns a client of a master that is serving now.
     pub async fn client(&self) -> Result<Client> {
         let asked = self

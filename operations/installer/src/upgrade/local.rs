@@ -1,7 +1,9 @@
 //! Rolls back this machine alone, when no master serves that could name the others. It needs neither the API nor a running service.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
+use admin::cluster::ClusterAccess;
 use admin::errors::describe;
 use admin::poll::until;
 use anyhow::{Context, Error, Result, ensure};
@@ -85,11 +87,15 @@ async fn check(change: &Change<'_>) -> Result<()> {
             settings.kubernetes_version
         );
     }
-    let problems = health_socket::ask(&data_dir).await.and_then(|report| report.master);
-    let serves = problems.is_some_and(|problems| match service {
-        Service::WITNESS => problems.iter().all(|problem| problem.check != masters::witness::QUORUM),
-        _ => problems.is_empty(),
-    });
+    let serves = if service == Service::WITNESS {
+        let problems = health_socket::ask(&data_dir).await.and_then(|report| report.master);
+        problems.is_some_and(|all| all.iter().all(|problem| problem.check != masters::witness::QUORUM))
+    } else if service == Service::SERVER {
+        let access = ClusterAccess::at(&data_dir);
+        until(Duration::ZERO, async || admin::status::api(&access.client().await?).await).await.is_ok()
+    } else {
+        false
+    };
     ensure!(
         !(change.was_running && serves),
         "this {} serves, and the quorum may need it: run the command with an administrator's kubeconfig, or on another master",
