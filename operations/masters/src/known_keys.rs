@@ -23,6 +23,10 @@ pub struct Known {
 }
 
 impl Known {
+    /// The `bundle_revision` of a master that had recorded none before a restore. Its keys count as newer than the snapshot's, unless the
+    /// keys themselves show the opposite.
+    pub const ASSUMED_NEWEST: i64 = i64::MAX;
+
     /// Reads the record. It is empty if the file is missing or damaged, as on a master that has run only versions before 0.6.
     pub fn read(server: &Path) -> Self {
         let json = std::fs::read(server.join(FILE)).unwrap_or_default();

@@ -221,10 +221,18 @@ impl Restore {
             // A master that has lost its server token still knows the cluster's newest keys.
             if !is_new_copy && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
                 self.bundle = self.bundle.with_rotated(&own.rotated()?);
-                known_on(&self.server).write(&self.staging.path())?;
+                let mut known = known_on(&self.server);
+                // A master that has another server token has encrypted its pre-shared tokens with that.
+                if server_token::read(&self.server).is_ok_and(|token| token.is_some()) {
+                    known.tokens_revision = 0;
+                }
+                known.write(&self.staging.path())?;
+            } else {
+                // A master of the same cluster keeps this file, by which it knows to keep its address.
+                outdated.push("admin.kubeconfig");
             }
             self.bundle.write(&self.staging.path())?;
-            outdated.extend(["admin.kubeconfig", settings::last_start::FILE, copy::FILE]);
+            outdated.extend([settings::last_start::FILE, copy::FILE]);
         }
         Ok(Restored { aside: self.staging.commit(&outdated)?, former_members: self.members })
     }
@@ -261,7 +269,7 @@ impl Restore {
 fn known_on(server: &Path) -> Known {
     let mut known = Known::read(server);
     if known.bundle_revision == 0 {
-        known.bundle_revision = i64::MAX;
+        known.bundle_revision = Known::ASSUMED_NEWEST;
     }
     known
 }

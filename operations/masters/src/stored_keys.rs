@@ -69,11 +69,22 @@ fn is_outdated(stored: &Bundle, revision: i64, own: &Bundle, server: &Path) -> R
     if stored.rotated()? == own.rotated()? || own.trusts_ca_retired_by(stored)? {
         return Ok(false);
     }
-    if revision < Known::read(server).bundle_revision || stored.trusts_ca_retired_by(own)? {
+    let known = Known::read(server).bundle_revision;
+    if known == Known::ASSUMED_NEWEST && rotates_away_from(&stored.rotated()?, &own.rotated()?) {
+        return Ok(false);
+    }
+    if revision < known || stored.trusts_ca_retired_by(own)? {
         return Ok(true);
     }
     // Files that have a retired key themselves prove nothing: an operator has put them back.
     Ok(stored.has_retired_key(server)? && !own.has_retired_key(server)?)
+}
+
+/// Returns whether `stored` is in the middle of a rotation that replaces a key of `own`, and of which `own` knows nothing.
+fn rotates_away_from(stored: &RotatedFiles, own: &RotatedFiles) -> bool {
+    [("ca.key", "ca-former.key"), ("sa.key", "sa-former.key")]
+        .into_iter()
+        .any(|(key, former)| !own.contains_key(former) && own.contains_key(key) && stored.get(former) == own.get(key))
 }
 
 /// Writes the cluster's cryptographic keys from this master's files to the store, unless the store already has the same keys.

@@ -54,3 +54,25 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
     }
     Ok(())
 }
+
+#[test]
+fn restore_on_a_master_without_a_record_of_its_keys_continues_the_rotation_in_the_snapshot() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = master(network.host(11)?, "master-1", &[])?;
+    let server = master.data_dir().join("server");
+    let old_key = fs::read(server.join("tls/sa.key"))?;
+    xebec(&master.kubeconfig(), &["certificate", "rotate-service-account-key"])?;
+    let rotated = keys(&master)?;
+    let snapshot = on(&master, &["snapshot", "save"])?;
+
+    // These are the files of a master that last ran 0.5, before the rotation, and whose store does not open.
+    master.kill()?;
+    fs::write(server.join("tls/sa.key"), old_key)?;
+    let lost_files = ["tls/sa-former.key", "tls/known.json", "store/store.json"];
+    lost_files.iter().try_for_each(|file| fs::remove_file(server.join(file)))?;
+    on(&master, &["cluster", "restore", &snapshot])?;
+    start(&mut master)?;
+
+    ensure!(keys(&master)? == rotated, "the master's older key has replaced that of the snapshot");
+    Ok(())
+}
