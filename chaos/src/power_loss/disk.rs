@@ -100,10 +100,10 @@ impl Disk {
                 self.change(*inode, Bytewise::Size(usize::try_from(*size)?))?;
             }
             Record::Remove { folder, name } => self.name(*folder, Named::Remove(name.clone()))?,
-            Record::Rename { from, to, names } => {
-                ensure!(from == to, "a move into another folder");
+            Record::Rename { from, to, names } if from == to => {
                 self.name(*from, Named::Rename(names.0.clone(), names.1.clone()))?;
             }
+            Record::Rename { from, to, names } => self.move_between((*from, &names.0), (*to, &names.1))?,
             Record::SyncBegins { inode, number } => {
                 self.syncs.insert((*inode, *number), self.taken);
             }
@@ -153,6 +153,17 @@ impl Disk {
             Node::File(_) => bail!("a name in a file"),
         }
         Ok(())
+    }
+
+    /// Moves a name to another folder. Each folder keeps or loses its part of the move on its own.
+    fn move_between(&mut self, (from, old): (u64, &Name), (to, new): (u64, &Name)) -> Result<()> {
+        let Node::Folder(folder) = self.node(from)? else {
+            bail!("a name in a file");
+        };
+        let moved =
+            *folder.names_after(folder.changes.len()).get(old).context("a move of a name that does not exist")?;
+        self.name(from, Named::Remove(old.clone()))?;
+        self.name(to, Named::Add(new.clone(), moved))
     }
 
     /// Creates the folder `path`, which must not exist, with the content that a power loss at this point would leave.
@@ -232,12 +243,16 @@ impl Pending<Vec<u8>, Bytewise> {
 
 impl Pending<BTreeMap<Name, usize>, Named> {
     fn names(&self, kept: Kept, random: &mut Random) -> BTreeMap<Name, usize> {
-        let mut names = self.synced.clone();
-        let count = match kept {
+        self.names_after(match kept {
             Kept::None => 0,
             Kept::All => self.changes.len(),
             Kept::Earlier | Kept::Any => random.index(self.changes.len() + 1),
-        };
+        })
+    }
+
+    /// Returns the folder's names after the first `count` of its unsynced changes.
+    fn names_after(&self, count: usize) -> BTreeMap<Name, usize> {
+        let mut names = self.synced.clone();
         for (_, change) in &self.changes[..count] {
             change.apply(&mut names);
         }
