@@ -236,6 +236,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/LoadBalancer", By("control-plane/controllers/src/load_balancer/status.rs")),
     ("xebec.io/helm-release", By(HELM)),
     ("xebec.io/helm-uninstall", By(HELM)),
+    ("xebec.io/imported", WithObject),
     ("xebec.io/network-addresses", By("node/network/src/routes/publish.rs")),
     ("xebec.io/network-backend", By("node/network/src/routes/publish.rs")),
     ("xebec.io/network-probes", By("node/network/src/routes/publish.rs")),
