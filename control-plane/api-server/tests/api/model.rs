@@ -427,7 +427,11 @@ impl Model {
             let read = tokio::time::timeout(EVENT_LIMIT, watch.lines.read_line(&mut line)).await;
             let ended = !matches!(read, Ok(Ok(1..)));
             assert!(!ended, "{}: {sent:?}, then nothing", watch.url);
-            sent.push(event(&line));
+            let event = event(&line);
+            // A pod on a node is marked as deleted before it is removed. The model has one step for both.
+            if !(event.0 == "MODIFIED" && line.contains("\"deletionTimestamp\":\"")) {
+                sent.push(event);
+            }
         }
         assert_eq!(sent, watch.expected, "{} {:?}", watch.url, watch.part);
     }
