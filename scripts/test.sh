@@ -35,7 +35,9 @@ run_tests tests "${TEST_TARGETS[@]}" "$@"
 run_tests simulation "${SIMULATION_TARGETS[@]}" "$@"
 if [ $# = 0 ]; then
     echo "==> Running the examples in doc comments"
-    cargo test --profile quick --workspace --doc --quiet >"$reports/doc.txt" 2>&1 || { status=$?; cat "$reports/doc.txt"; }
+    # Only these crates have any, and rustdoc takes seconds for each crate.
+    documented=(-p workspace-hack -p cel -p component-metrics)
+    cargo test --profile quick "${documented[@]}" --doc --quiet >"$reports/doc.txt" 2>&1 || { status=$?; cat "$reports/doc.txt"; }
 fi
 
 scripts/test-summary.py "$XEBEC_SKIPPED" "$reports"/*.xml || status=$?
