@@ -429,7 +429,8 @@ impl Model {
             assert!(!ended, "{}: {sent:?}, then nothing", watch.url);
             let event = event(&line);
             // A pod on a node is marked as deleted before it is removed. The model has one step for both.
-            if !(event.0 == "MODIFIED" && line.contains("\"deletionTimestamp\":\"")) {
+            let is_mark = event.0 == "MODIFIED" && line.contains("\"deletionTimestamp\":\"");
+            if !is_mark {
                 sent.push(event);
             }
         }
