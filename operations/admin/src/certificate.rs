@@ -3,7 +3,6 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/certs.go`.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -136,10 +135,7 @@ async fn confirm_lockout(client: &Client) -> Result<()> {
         "warning: these nodes are not Ready, and each needs a new token to join again if it has been off since the rotation began: {}",
         absent.join(", ")
     );
-    if std::io::stdin().is_terminal() {
-        crate::history::confirm("Finish the rotation?")?;
-    }
-    Ok(())
+    crate::prompt::confirm_at_terminal("Finish the rotation?")
 }
 
 pub async fn show(cluster: &ClusterAccess, client: &Client) -> Result<()> {

@@ -3,9 +3,7 @@
 mod output;
 pub mod undo;
 
-use std::io::IsTerminal;
-
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use history::api::{CHANGES, ChangeList, Purged, Query};
 use http::header::USER_AGENT;
 use http::{Method, Request};
@@ -14,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Output;
 use crate::cluster::ClusterAccess;
+use crate::prompt::confirm;
 
 pub struct Options {
     pub cluster: ClusterAccess,
@@ -104,13 +103,4 @@ fn explained(error: kube::Error) -> anyhow::Error {
         kube::Error::Api(status) => anyhow!("{}", output::printable(&status.message)),
         error => anyhow!(error).context("the API does not respond"),
     }
-}
-
-pub fn confirm(question: &str) -> Result<()> {
-    ensure!(std::io::stdin().is_terminal(), "nothing was changed, because there is no terminal to ask at; add --yes");
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
-    Ok(())
 }

@@ -12,6 +12,7 @@ pub mod kubeconfig;
 pub mod kubernetes_version;
 pub mod member;
 pub mod poll;
+pub mod prompt;
 pub mod report;
 pub mod status;
 pub mod token;

@@ -1,6 +1,5 @@
 //! Lists what `--purge` would destroy for good, and asks for confirmation at a terminal.
 
-use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -15,10 +14,7 @@ pub fn confirm(data_dir: &Path, has_other_masters: bool) -> Result<()> {
         return Ok(());
     }
     eprintln!("--purge deletes for good, in {}:\n  {}", data_dir.display(), losses.join("\n  "));
-    if std::io::stdin().is_terminal() {
-        admin::history::confirm("Delete them?")?;
-    }
-    Ok(())
+    admin::prompt::confirm_at_terminal("Delete them?")
 }
 
 fn losses(data_dir: &Path, has_other_masters: bool) -> Vec<String> {

@@ -11,7 +11,6 @@ mod notes;
 mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -92,8 +91,8 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
     }
     if let Some(Change { from, to, .. }) = changes.iter().find(|change| change.is_downgrade() && !args.rollback) {
         println!("This is a downgrade from {} to {}.", from.version, to.version);
-        if !args.dry_run && std::io::stdin().is_terminal() {
-            admin::history::confirm("Downgrade?")?;
+        if !args.dry_run {
+            admin::prompt::confirm_at_terminal("Downgrade?")?;
         }
     }
     if args.dry_run {

@@ -1,9 +1,8 @@
 //! Warns before a snapshot is restored if the continuous backup has newer changes, which the restored cluster would not have.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
-use admin::history::confirm;
+use admin::prompt::confirm_at_terminal;
 use anyhow::{Context, Result};
 use masters::backups::continuous::{Window, windows};
 use tokio::time::timeout;
@@ -29,10 +28,7 @@ pub async fn check(master: &LocalMaster, s3: &S3Args, revision: i64) -> Result<(
         return Ok(());
     };
     eprintln!("{warning}");
-    if std::io::stdin().is_terminal() {
-        confirm("Restore the older snapshot?")?;
-    }
-    Ok(())
+    confirm_at_terminal("Restore the older snapshot?")
 }
 
 /// Returns the time windows that the continuous backup covers. The backup's location comes from the flags or from the configuration of the

@@ -7,9 +7,10 @@ use history::api::{Action, Effect, Plan, Query, Step, UNDOS};
 use http::Method;
 use kube::Client;
 
-use super::{confirm, explained, output, send};
+use super::{explained, output, send};
 use crate::cluster::ClusterAccess;
 use crate::errors;
+use crate::prompt::confirm;
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(2);
