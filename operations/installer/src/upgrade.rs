@@ -22,7 +22,7 @@ use futures::{StreamExt, stream};
 use machine::service::Service;
 use masters::version;
 
-use change::Change;
+use change::{Change, ServiceState};
 use health::Cluster;
 use remote::{Build, Remote};
 
@@ -120,13 +120,13 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
     for staged in staged.buffered(AT_ONCE).collect::<Vec<_>>().await {
         let (mut change, invocation) = staged?;
         let name = &change.remote.machine.name;
-        if change.was_running
+        if change.was_working()
             && let Some(other) = seen.insert(invocation, name)
         {
             bail!("the addresses of {other} and {name} lead to the same machine");
         }
-        if args.rollback && cluster.is_failing_master(name).await {
-            change.was_running = false;
+        if args.rollback && change.was_working() && cluster.is_failing_master(name).await {
+            change.found = ServiceState::NotServing;
         }
         changes.push(change);
     }
@@ -184,8 +184,8 @@ async fn print_notes(cluster: &Cluster, changes: &[Change<'_>]) -> Result<bool> 
 async fn prepare<'a>(remote: Remote<'a>, args: &Options) -> Result<(Change<'a>, String)> {
     let name = &remote.machine.name;
     let status = remote.status().await?;
-    let was_running = status.is_running();
-    ensure!(was_running || args.rollback, "{name}: its service is not running ({})", status.state);
+    let found = if status.is_running() { ServiceState::Running } else { ServiceState::Stopped };
+    ensure!(status.is_running() || args.rollback, "{name}: its service is not running ({})", status.state);
     let to = stage(remote, &args.files).await?;
     let from = match status.build {
         Some(from) => from,
@@ -193,12 +193,12 @@ async fn prepare<'a>(remote: Remote<'a>, args: &Options) -> Result<(Change<'a>, 
         None if args.rollback => Build { checksum: "unknown".to_owned(), version: to.version.clone() },
         None => bail!("{name}: its service does not run Xebec"),
     };
-    Ok((Change { remote, from, to, was_running }, status.invocation))
+    Ok((Change { remote, from, to, found }, status.invocation))
 }
 
 /// Returns the `changes` that install a different build or start a service, sorted in the order in which the machines are restarted.
 fn in_order(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
-    changes.retain(|change| change.from != change.to || !change.was_running);
+    changes.retain(|change| change.from != change.to || !change.was_working());
     changes.sort_by_key(Change::order);
     changes
 }
@@ -233,7 +233,7 @@ async fn prepare_rollback(args: &Options, changes: &[Change<'_>]) -> Result<()> 
 }
 
 async fn save_snapshot(changes: &[Change<'_>]) -> Result<()> {
-    let mut remotes = changes.iter().filter(|change| change.was_running).map(|change| change.remote);
+    let mut remotes = changes.iter().filter(|change| change.was_working()).map(|change| change.remote);
     let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
     let (remote, url) = found.context(
         "a snapshot needs a running master with a --store-client-port; use --no-snapshot to continue without one",
@@ -279,7 +279,7 @@ mod tests {
                 remote: Remote { machine, ssh: "ssh" },
                 from: build(from),
                 to: build(to),
-                was_running: true,
+                found: ServiceState::Running,
             });
             let changes = in_order(changes.collect());
             let names = changes.iter().map(|change| change.remote.machine.name.as_str());

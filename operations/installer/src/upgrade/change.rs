@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::errors::describe;
 use admin::poll::until;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use masters::version;
 
 use super::health::Cluster;
@@ -15,9 +15,27 @@ pub struct Change<'a> {
     pub remote: Remote<'a>,
     pub from: Build,
     pub to: Build,
-    /// Whether the service was running when the change was planned. Only a rollback changes a machine whose service is not, and it
-    /// treats a master that does not serve in the same way.
-    pub was_running: bool,
+    pub found: ServiceState,
+}
+
+/// The state of a machine's service when its change was planned. Only a rollback changes a machine that is not `Running`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServiceState {
+    Running,
+    /// The process of a master runs, but does not serve the API.
+    NotServing,
+    Stopped,
+}
+
+impl ServiceState {
+    /// Describes what is wrong with the service, if anything is.
+    fn fault(self) -> Option<&'static str> {
+        match self {
+            Self::Running => None,
+            Self::NotServing => Some("was running without serving"),
+            Self::Stopped => Some("was not running"),
+        }
+    }
 }
 
 /// The error for a machine that did not become healthy after an upgrade, and whose rollback to its former build was not confirmed. Either
@@ -30,15 +48,19 @@ struct NotReverted {
 }
 
 impl Change<'_> {
+    pub fn was_working(&self) -> bool {
+        self.found == ServiceState::Running
+    }
+
     /// Returns the sort key for the order in which machines are upgraded or downgraded. In an upgrade, the masters come first and the nodes
     /// follow; the leader is the last of the masters, so that leadership moves only once. In a downgrade, the nodes come first, and
     /// the machine that runs the command is the last of its kind: only the newer version can resume a downgrade, because only it knows how
-    /// to convert the data. Machines that are not running come before the others of their kind, so that the quorum grows first.
+    /// to convert the data. Machines that do not work come before the others of their kind, so that the quorum grows first.
     pub fn order(&self) -> (bool, bool, bool, bool) {
         let machine = self.remote.machine;
         (
             machine.votes() == self.is_downgrade(),
-            self.was_running,
+            self.was_working(),
             machine.is_local && self.is_downgrade(),
             machine.leads,
         )
@@ -74,14 +96,16 @@ impl Change<'_> {
         let pods = until(args.timeout, async || {
             self.check_may_restart(cluster, args).await?;
             // What a node that is down last reported about its pods proves nothing.
-            if self.was_running { cluster.pods(name).await } else { Ok(Vec::new()) }
+            if self.was_working() { cluster.pods(name).await } else { Ok(Vec::new()) }
         });
         let pods = pods.await?;
         println!("{name}: restarting with {}", self.to);
         if let Err(failure) = self.restart(&self.switch(), &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
             println!("{name}: {}\n{log}", describe(&failure));
-            ensure!(self.was_running, "{name} was not running, and did not become healthy with {} either", self.to);
+            if let Some(fault) = self.found.fault() {
+                bail!("{name} {fault}, and did not become healthy with {} either", self.to);
+            }
             return Err(match self.revert(cluster, args).await {
                 Ok(()) => {
                     anyhow!("{name} did not become healthy with {}, and was rolled back to {}", self.to, self.from)
@@ -182,8 +206,12 @@ mod tests {
             ("0.4.0", "0.5.0", "Run the same command to resume"),
             ("0.5.0", "0.4.0", "To resume, run the same command on a machine that still has Xebec 0.5.0"),
         ] {
-            let change =
-                Change { remote: Remote { machine, ssh: "" }, from: build(from), to: build(to), was_running: true };
+            let change = Change {
+                remote: Remote { machine, ssh: "" },
+                from: build(from),
+                to: build(to),
+                found: ServiceState::Running,
+            };
             assert!(change.advice(&anyhow!("unhealthy")).starts_with(resume));
             let advice = change.advice(
                 &anyhow!("the disk is full").context(NotReverted { name: machine.name.clone(), build: build(from) }),

@@ -53,7 +53,7 @@ async fn switch(remote: Remote<'_>, args: &Options) -> Result<()> {
     let machine = remote.machine;
     let name = &machine.name;
     let (change, _) = prepare(remote, args).await.context(UNCHANGED)?;
-    if change.was_running && change.from == change.to {
+    if change.was_working() && change.from == change.to {
         println!("{name} runs that version already.");
         return Ok(());
     }
@@ -97,7 +97,7 @@ async fn check(change: &Change<'_>) -> Result<()> {
         false
     };
     ensure!(
-        !(change.was_running && serves),
+        !(change.was_working() && serves),
         "this {} serves, and the quorum may need it: run the command with an administrator's kubeconfig, or on another master",
         if service == Service::WITNESS { "witness" } else { "master" }
     );
