@@ -9,6 +9,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rand::Rng;
@@ -86,14 +87,14 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// A data directory that this process has locked. Dropping it releases the lock.
+/// A data directory that this process has locked. The lock is released when it and every result of [`DataDir::lock`] are dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     /// The member's identity at the time when the directory was opened.
     pub identity: Identity,
     current: Mutex<Identity>,
-    _lock: File,
+    lock: Arc<File>,
 }
 
 impl DataDir {
@@ -145,7 +146,7 @@ impl DataDir {
         {
             return Err(OpenError::OtherCluster { path: path.to_owned(), found: identity.cluster_id, expected });
         }
-        Ok(Self { path: path.to_owned(), identity, current: Mutex::new(identity), _lock: lock })
+        Ok(Self { path: path.to_owned(), identity, current: Mutex::new(identity), lock: Arc::new(lock) })
     }
 
     /// Opens the directory only if it holds a member's data.
@@ -166,6 +167,11 @@ impl DataDir {
     /// Returns whether the directory `path` holds a member's data, which its identity file shows.
     pub fn has_identity(path: &Path) -> bool {
         path.join(IDENTITY).exists()
+    }
+
+    /// Returns the locked file. The directory stays locked for as long as anybody holds it.
+    pub fn lock(&self) -> Arc<File> {
+        self.lock.clone()
     }
 
     pub fn path(&self) -> &Path {

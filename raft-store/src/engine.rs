@@ -12,6 +12,7 @@ mod files;
 mod full_disk_test;
 mod references;
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -59,6 +60,8 @@ struct Directory {
     path: PathBuf,
     /// Whether the state database in this directory has been replaced by another one. If so, the directory is deleted when it is dropped.
     retired: AtomicBool,
+    /// The lock of the data directory that contains this one.
+    lock: Option<Arc<File>>,
 }
 
 impl Drop for Directory {
@@ -127,7 +130,7 @@ impl Engine {
             block_cache_bytes,
             merges,
             collecting: Mutex::default(),
-            directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false) },
+            directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false), lock: None },
         };
         engine.verify_blob_files()?;
         Ok(engine)
@@ -158,10 +161,17 @@ impl Engine {
             merges: Merges::Off,
             collecting: Mutex::default(),
             damage: OnceLock::new(),
-            directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false) },
+            directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false), lock: None },
         };
         engine.verify_blob_files()?;
         Ok(Some(engine))
+    }
+
+    /// Keeps the data directory's `lock` until the database is closed. Its last reader closes it, perhaps after the store has stopped, and
+    /// RocksDB writes files until then.
+    pub fn holding(mut self, lock: Arc<File>) -> Self {
+        self.directory.lock = Some(lock);
+        self
     }
 
     /// Returns the first data corruption that any caller of the engine has encountered. It is kept in the engine because errors lose their

@@ -398,9 +398,10 @@ impl StateMachine {
     async fn install(&mut self, meta: &SnapshotMeta, received: Received) -> Result<(), io::Error> {
         let to = self.data_dir.next_state()?;
         let cache = self.engine.block_cache_bytes();
+        let lock = self.data_dir.lock();
         let built = crate::threads::spawn_blocking(move || {
             received.move_to(&to)?;
-            Engine::open(&to, cache).map_err(io::Error::other)
+            Engine::open(&to, cache).map(|engine| engine.holding(lock)).map_err(io::Error::other)
         });
         let engine = Arc::new(built.await??);
         let (applied, membership) = load_applied(&*engine).map_err(io::Error::other)?;

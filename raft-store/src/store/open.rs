@@ -285,7 +285,9 @@ impl Shared {
 
 async fn open_engine(config: &Config, data_dir: &DataDir, merges: Merges) -> Result<Arc<Engine>, DataError> {
     let (path, cache) = (data_dir.state(), config.block_cache_bytes);
-    let engine = crate::threads::spawn_blocking(move || Engine::open_with(&path, cache, merges)).await;
+    let lock = data_dir.lock();
+    let open = move || Engine::open_with(&path, cache, merges).map(|engine| engine.holding(lock));
+    let engine = crate::threads::spawn_blocking(open).await;
     let engine = engine.map_err(|error| OpenError::State(error.to_string()))?;
     Ok(Arc::new(engine?))
 }

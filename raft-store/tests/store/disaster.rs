@@ -73,20 +73,7 @@ async fn surviving_member_forms_a_new_cluster_alone_and_the_old_members_cannot_r
     for at in 0..3 {
         cluster.abort(at).await;
     }
-    // The member that was stopped at once may still be closing its database.
-    let survivor = cluster.configs[2].data_dir.clone();
-    let forced = async {
-        loop {
-            match force_new_cluster(&survivor) {
-                Ok(forced) => return forced,
-                Err(error) if error.to_string().contains("lock hold") => {
-                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-                }
-                Err(error) => panic!("{error}"),
-            }
-        }
-    };
-    assert!(within(forced).await);
+    assert!(force_new_cluster(&cluster.configs[2].data_dir).unwrap());
     cluster.start(2).await;
     within(cluster.member(2).ready()).await.unwrap();
     assert_eq!(get(cluster.member(2), "k").await.unwrap().0, "19");
@@ -103,4 +90,19 @@ async fn surviving_member_forms_a_new_cluster_alone_and_the_old_members_cannot_r
     assert_eq!(cluster.member(2).status().members.len(), 1);
     assert_eq!(cluster.member(old).status().members.len(), 3);
     cluster.close().await;
+}
+
+/// RocksDB flushes when it closes. A reset that began before that would copy files while they change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directory_stays_locked_until_the_last_reader_has_closed_the_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&Config::new(dir.path())).await;
+    let reader = store.watch(WatchRequest { range: KeyRange::single("k"), ..Default::default() }).unwrap();
+    store.shutdown().await;
+    drop(store);
+    let locked = OpenError::Locked { path: dir.path().to_owned() };
+    assert_eq!(force_new_cluster(dir.path()).unwrap_err().to_string(), locked.to_string());
+    drop(reader);
+    await_closed(dir.path()).await;
+    force_new_cluster(dir.path()).unwrap();
 }

@@ -290,20 +290,12 @@ pub async fn await_closed(data_dir: &Path) {
     within(closed).await.unwrap().unwrap();
 }
 
-/// Opens a member's store, waiting if an earlier store on the same directory is still closing in this process.
+/// Opens a member's store, once an earlier store on the same directory has closed.
 pub async fn open(config: &Config) -> Store {
-    let opened = async {
-        loop {
-            match Store::open(config.clone()).await {
-                Ok(store) => return store,
-                Err(OpenError::State(error)) if error.contains("lock hold") => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                Err(error) => panic!("the member does not open: {error}"),
-            }
-        }
-    };
-    within(opened).await
+    if config.data_dir.join("LOCK").exists() {
+        await_closed(&config.data_dir).await;
+    }
+    within(Store::open(config.clone())).await.expect("the member opens")
 }
 
 pub async fn within<T>(work: impl Future<Output = T>) -> T {
