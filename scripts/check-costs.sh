@@ -39,7 +39,7 @@ check() { # check COST LOAD
     # One flush of a write buffer may fall into any step.
     written-*) compare "$2" --compare written --warm-up-mb 128 --noise-mb 9 --scale "${SCALE:-1}" ;;
     # The whole day is too long for valgrind. The script has its requests in small batches.
-    instructions-day) scripts/bench-instructions.py "$released" "$new" --tolerance $TOLERANCE_PERCENT ;;
+    instructions-day) chaos/bench/scripts/instructions.py "$released" "$new" --tolerance $TOLERANCE_PERCENT ;;
     instructions-*) compare "$2" --instructions --scale "${SCALE:-0.1}" ;;
     esac
 }

@@ -58,6 +58,9 @@ pub struct ApiArgs {
     pub nodes: usize,
     #[arg(long, default_value_t = 2000)]
     pub pods: usize,
+    /// What the pods of the scheduling benchmark ask of the scheduler.
+    #[arg(long, value_enum, default_value = "plain")]
+    pub workload: schedule::Workload,
     /// The number of CRDs that the CRD benchmark creates, one after the other.
     #[arg(long, default_value_t = 500)]
     pub definitions: usize,

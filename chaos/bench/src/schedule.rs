@@ -1,38 +1,49 @@
 //! Benchmarks scheduling: creates many pods at once in a cluster of fake nodes, and measures the time until the last pod is bound.
 
+mod workload;
+
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use hyper::Method;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::api::{Setting, delete_all};
+use super::api::{ApiArgs, Setting, delete_all};
 use super::connection::Connection;
 use super::measure::{Row, run_all, timed};
 use super::watch_events::WatchEvents;
+pub use workload::Workload;
+use workload::{APPLICATIONS, Collection, PODS};
 
 const NODES: &str = "/api/v1/nodes";
-const PODS: &str = "/api/v1/namespaces/bench/pods";
 /// The lowest acceptable scheduling rate, in pods per second.
 const SLOWEST: usize = 100;
 /// The part of a run's timeout that does not depend on the number of pods.
 const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(setting: &Setting) -> Result<Row> {
-    let (nodes, pods) = (setting.args.nodes, setting.args.pods);
-    run_all(&setting.connections, setting.args.workers, nodes, |c, n| async move { make_node(&c, n).await }).await?;
+    let ApiArgs { nodes, pods, workload, .. } = setting.args;
+    let needed = if workload == Workload::AntiAffinity { pods.div_ceil(APPLICATIONS).max(1) } else { 1 };
+    ensure!(nodes >= needed, "--nodes must be at least {needed} for these pods");
+    let slots = pods.div_ceil(nodes);
+    run_all(&setting.connections, setting.args.workers, nodes, move |c, n| make_node(c, n, slots)).await?;
+    let mut created = Vec::new();
+    for collection in workload.prerequisites(nodes, pods) {
+        created.push(collection.path);
+        create_all(setting, collection).await?;
+    }
     // Controllers write to new nodes.
     super::cpu::at_rest(&setting.args.pid).await?;
     let list: Value = serde_json::from_slice(&setting.connections[0].get(&format!("{PODS}?limit=1")).await?)?;
     let version = list["metadata"]["resourceVersion"].as_str().context("a list has a resourceVersion")?;
     let watcher = Connection::open(&setting.config).await?;
-    let path = format!("{PODS}?watch=1&resourceVersion={version}");
+    let path = format!("{PODS}?watch=1&labelSelector=app&resourceVersion={version}");
     let response = watcher.send(Method::GET, &path, "", Bytes::new()).await?;
     let work = async {
-        let create = run_all(&setting.connections, setting.args.workers, pods, |c, n| async move {
-            c.post(PODS, pod(n).to_string().into()).await.map(drop)
+        let create = run_all(&setting.connections, setting.args.workers, pods, move |c, n| async move {
+            c.post(PODS, workload.pod(n).to_string().into()).await.map(drop)
         });
         let bound = count_bound(response, pods);
         let both = async { tokio::try_join!(create, bound) };
@@ -41,8 +52,12 @@ pub async fn run(setting: &Setting) -> Result<Row> {
     };
     let ((), elapsed, used) = timed(&setting.args.pid, work).await?;
     delete_all(setting, PODS, pods).await?;
+    for path in created.iter().rev() {
+        setting.connections[0].call(Method::DELETE, &format!("{path}?labelSelector=bench"), "", Bytes::new()).await?;
+    }
     delete_all(setting, NODES, nodes).await?;
-    Ok(Row { name: "schedule", operations: pods, elapsed, used, latency: None, reference: (430.0, 0.0) })
+    let upstream_rate = if workload == Workload::Plain { 430.0 } else { 0.0 };
+    Ok(Row { name: "schedule", operations: pods, elapsed, used, latency: None, reference: (upstream_rate, 0.0) })
 }
 
 /// The few fields of a watch event that the benchmark reads. Parsing the whole event would cost the client a tenth of the machine's CPU.
@@ -83,34 +98,19 @@ async fn count_bound(response: hyper::Response<hyper::body::Incoming>, pods: usi
     bail!("the watch ended after {} of {pods} bindings", bound.len())
 }
 
-async fn make_node(connection: &Connection, number: usize) -> Result<()> {
-    let resources = json!({"cpu": "64", "memory": "256Gi", "pods": "1000"});
-    let node = json!({
-        "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": format!("b{number}"), "labels": {"kubernetes.io/hostname": format!("b{number}")}},
-        "status": {
-            "capacity": resources, "allocatable": resources,
-            "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
-        },
-    });
-    connection.post(NODES, node.to_string().into()).await?;
-    let path = format!("{NODES}/b{number}/status");
+async fn make_node(connection: Connection, number: usize, slots: usize) -> Result<()> {
+    let node = Bytes::from(workload::node(number, slots).to_string());
+    connection.post(NODES, node.clone()).await?;
+    let path = format!("{NODES}/{}/status", workload::name(number));
     // Without a resourceVersion, so that controllers may write to the node meanwhile.
-    connection.call(Method::PUT, &path, "application/json", node.to_string().into()).await.map(drop)
+    connection.call(Method::PUT, &path, "application/json", node).await.map(drop)
 }
 
-fn pod(number: usize) -> Value {
-    json!({
-        "apiVersion": "v1", "kind": "Pod",
-        "metadata": {"name": format!("b{number}"), "labels": {"app": "bench"}},
-        "spec": {
-            "automountServiceAccountToken": false,
-            // Fake nodes have no agent: whatever taints they get must not matter.
-            "tolerations": [{"operator": "Exists"}],
-            "containers": [{
-                "name": "c", "image": "none",
-                "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}},
-            }],
-        },
-    })
+async fn create_all(setting: &Setting, Collection { path, objects }: Collection) -> Result<()> {
+    let count = objects.len();
+    let create = move |connection: Connection, number: usize| {
+        let body = Bytes::from(objects[number].to_string());
+        async move { connection.post(path, body).await.map(drop) }
+    };
+    run_all(&setting.connections, setting.args.workers, count, create).await.map(drop)
 }

@@ -172,6 +172,4 @@ fn panicked() -> Box<Failure> {
 }
 
 #[cfg(test)]
-mod speed;
-#[cfg(test)]
 mod tests;

@@ -9,14 +9,12 @@ use api_client::Change;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::*;
 use crate::cache::Cluster;
 use crate::decision::rejection_of;
 use crate::pod_info::PodInfo;
 use crate::profile::Profile;
-use crate::state::{Decision, State};
 
 fn pod(text: &str, more: &Value) -> Arc<PodInfo> {
     let words: Vec<&str> = text.split(' ').collect();
@@ -246,33 +244,4 @@ fn preemption_leaves_room_for_nominated_pods_of_equal_priority() {
     cluster.nominated.set(pod("q high 2", &json!({})), "1");
     assert_eq!(chosen(&cluster, &pod("p high 2", &json!({}))), "1.1 1.2");
     assert_eq!(chosen(&cluster, &pod("p very 2", &json!({}))), "1.2");
-}
-
-/// A benchmark of preemption in a large cluster. It only prints timings, and is run by hand with optimisation.
-#[test]
-#[ignore = "prints timings"]
-fn benchmark_of_preemption_in_a_large_cluster() {
-    const NODES: usize = 5_000;
-    const PODS: usize = 1_000;
-    let place = |node: usize| (0..5).map(move |i| format!("{node}.{i} low 1 @{i}"));
-    let pods: Vec<String> = (0..NODES).flat_map(place).collect();
-    let pods: Vec<&str> = pods.iter().map(String::as_str).collect();
-    for (title, priority) in [("with victims", "high"), ("without", "low")] {
-        let mut state = State::default();
-        state.cluster = cluster(&pods);
-        let now = Instant::now();
-        for number in 0..PODS {
-            let size = 1 + number % 3;
-            let text = format!("p{number} {priority} {size}");
-            state.queue.add(pod(&text, &json!({})), now);
-        }
-        let start = std::time::Instant::now();
-        let mut nominated = 0;
-        while let Some(decision) = state.decide(now) {
-            let waits = matches!(&decision, Decision::Wait(_, u) if u.task.is_some());
-            nominated += usize::from(waits);
-        }
-        let each = start.elapsed().as_secs_f64() * 1e6 / PODS as f64;
-        println!("{title:20} {nominated} nominations, {each:.0} us for each pod");
-    }
 }

@@ -3,7 +3,6 @@
 mod changes;
 mod limits;
 mod random;
-mod speed;
 
 use api_client::Change;
 use api_client::storage::{BIND_COMPLETED, SELECTED_NODE};

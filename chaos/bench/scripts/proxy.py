@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Measures the service proxy beside kube-proxy; see docs/development/benchmarks.md. As root:
 
-    scripts/sandbox.sh scripts/bench-proxy.py XEBEC [KUBE_PROXY] [--services 5000] [--changes 20]
+    scripts/sandbox.sh chaos/bench/scripts/proxy.py XEBEC [KUBE_PROXY] [--services 5000] [--changes 20]
 
 One master holds the Services. Each proxy in turn runs on a host of its own, with the client; the endpoints are outside the hosts.
 """
@@ -21,7 +21,7 @@ import threading
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/testbed"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
 from testbed import Api, Testbed, wait
 

@@ -13,7 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/testbed"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
 from testbed import ADDRESS, Api, Json, Testbed, wait
 
@@ -34,7 +34,7 @@ def binding(name: str, user: str) -> Json:
 class Master:
     def __init__(self, program: Path) -> None:
         testbed = Testbed()
-        capped = [Path(__file__).parent / "capped.sh", "master", str(CAP_BYTES), "1000"]
+        capped = [Path(__file__).resolve().parents[3] / "scripts/capped.sh", "master", str(CAP_BYTES), "1000"]
         testbed.up(program, f"--address={ADDRESS}", wrapper=[str(word) for word in capped])
         self.kubeconfig, self.proc = testbed.kubeconfig(), Path(f"/proc/{testbed.pid('master-1')}")
         self.others, self.changes = 0, 0

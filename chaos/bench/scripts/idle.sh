@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# bench-idle.sh XEBEC [MOUNT OPTIONS]: what an idle master with its node writes to a block device with ext4, in MB a day.
+# idle.sh XEBEC [MOUNT OPTIONS]: what an idle master with its node writes to a block device with ext4, in MB a day.
 # It waits for the first compactions and then measures two of their periods, which takes 21 minutes.
 set -euo pipefail
 [[ -n ${XEBEC_SANDBOX-} && $# -ge 1 ]] || { echo "usage: scripts/sandbox.sh $0 XEBEC [MOUNT OPTIONS]" >&2; exit 2; }

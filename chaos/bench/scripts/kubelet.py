@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Measures a full node under the agent, and under the kubelet; see docs/development/benchmarks.md. As root:
 
-    scripts/sandbox.sh scripts/bench-kubelet.py XEBEC [KUBELET] [--pods 110] [--rest 120]
+    scripts/sandbox.sh chaos/bench/scripts/kubelet.py XEBEC [KUBELET] [--pods 110] [--rest 120]
 
 One master without a node holds the pods, which are bound to their node from the start. Each has its own ConfigMap,
 Secret, token and probes. The agent runs first. The kubelet then gets the same containerd, with the configuration, the CNI plugins
@@ -18,7 +18,7 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/testbed"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
 from testbed import ADDRESS, Api, Testbed, show_kubelet_its_sysctls, wait
 
@@ -118,7 +118,7 @@ def measure(node, pid, kubeconfig, options):
 
 def run_agent(options, testbed):
     folder = testbed.directory
-    subprocess.run([Path(__file__).resolve().with_name("build-example-image.sh"), folder / "example.tar"], check=True)
+    subprocess.run([Path(__file__).resolve().parents[3] / "scripts/build-example-image.sh", folder / "example.tar"], check=True)
     testbed.up(options.xebec, f"--address={ADDRESS}", "--agents=1", f"--images={folder}/example.tar", "--agent-flag=--node-name=xebec")
     for number in range(NAMESPACES):
         Api(testbed.kubeconfig()).send("POST", "/api/v1/namespaces", {"metadata": {"name": f"tenant-{number}"}})

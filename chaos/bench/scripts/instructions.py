@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/testbed"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
 from testbed import Api, within
 
