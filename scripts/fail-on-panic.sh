@@ -3,7 +3,8 @@
 set -euo pipefail
 
 XEBEC_PANIC_LOG=$(mktemp --tmpdir xebec-panics.XXXX)
-export XEBEC_PANIC_LOG
+# XEBEC_VERIFY makes the store panic if one of its invariants is violated.
+export XEBEC_PANIC_LOG XEBEC_VERIFY=1
 trap 'rm -f "$XEBEC_PANIC_LOG"' EXIT
 # Tests also run xebec as other users.
 chmod 622 "$XEBEC_PANIC_LOG"

@@ -10,7 +10,7 @@ cargo_tool nextest
 scripts/setup-tests.sh &
 setup=$!
 XEBEC_SKIPPED=$(mktemp) XEBEC_DEBUG_TEXT=$(mktemp)
-export XEBEC_SKIPPED XEBEC_DEBUG_TEXT
+export XEBEC_SKIPPED XEBEC_DEBUG_TEXT XEBEC_VERIFY=1
 trap 'wait; rm "$XEBEC_SKIPPED" "$XEBEC_DEBUG_TEXT"' EXIT
 echo "==> Building the binary and all tests"
 cargo build --profile quick "${TEST_TARGETS[@]}"

@@ -58,6 +58,7 @@ pub mod fault;
 #[doc(hidden)]
 pub mod fuzz;
 mod health;
+mod invariant;
 pub mod limits;
 mod log;
 mod metrics;

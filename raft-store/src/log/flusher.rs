@@ -28,6 +28,7 @@ use crate::damage::Damage;
 use crate::descriptors::open_with_retry;
 use crate::disk::{Disk, FOR_LOG};
 use crate::fatal::{end_after_write, ends_the_process};
+use crate::invariant::invariant;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::raft::{LogId, TypeConfig, Vote, Votes};
@@ -173,10 +174,13 @@ impl Shared {
             let effect = match record {
                 Record::Entry(entry) => {
                     let index = entry.log_id.index;
+                    invariant(state.last.is_none_or(|last| last.index + 1 == index), "an entry follows the last one");
                     state.append(entry, len);
                     Effect::Entry(index)
                 }
                 Record::TruncatedAfter(id) => {
+                    let committed = state.committed.filter(|committed| Some(*committed) <= state.last);
+                    invariant(id.max(state.purged) >= committed, "no committed entry is truncated");
                     state.truncate_after(id);
                     Effect::Truncate(id)
                 }
@@ -430,6 +434,7 @@ impl Flusher {
                         plain_len: queued.plain_len as u32,
                     };
                     state.written(index, position);
+                    invariant(state.position(index) == Some(position), "a written entry is found by its index");
                 }
                 Effect::Truncate(id) => state.truncate_positions(id),
                 Effect::Purge => purged = true,

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::invariant::invariant;
 use crate::limits;
 use crate::raft::{Entry, LogId, Vote};
 
@@ -37,7 +38,7 @@ impl State {
     /// Adds a queued entry of size `bytes` to the end of the in-memory log.
     pub fn append(&mut self, entry: Entry, bytes: usize) {
         if self.cached.is_empty() {
-            assert_eq!(self.cached_bytes, 0, "an empty cache counts no bytes");
+            invariant(self.cached_bytes == 0, "an empty cache counts no bytes");
             self.cached_from = entry.log_id.index;
         }
         self.last = Some(entry.log_id);

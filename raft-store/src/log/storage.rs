@@ -28,6 +28,7 @@ use crate::config::OpenError;
 use crate::damage::{Damage, is_bad_block};
 use crate::descriptors::open_with_retry;
 use crate::disk::Disk;
+use crate::invariant::invariant;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::raft::{Entry, LogId, Payload, TypeConfig, Vote, Votes};
@@ -213,6 +214,8 @@ impl LogReader {
             if let Some(position) = position {
                 entries.push(self.read(position)?);
             }
+            let is_requested = entries.last().is_some_and(|entry| entry.log_id.index == index);
+            invariant(is_requested, "an entry is read from where it was written");
             index += 1;
         }
     }

@@ -15,6 +15,7 @@ use super::txn::Write;
 use super::{Failure, RevisionBounds, keys, range};
 use crate::codec::{Reader, put_i64};
 use crate::command::{Command, Outcome};
+use crate::invariant::invariant;
 use crate::planted::{Bug, planted};
 use crate::types::FenceKind;
 use crate::*;
@@ -145,13 +146,12 @@ impl Mvcc {
         let mut write = Write::new(view, self.horizon, &mut effects.events);
         let outcome = run(&mut write);
         let has_events = write.events.len() > earlier_events;
-        assert_eq!(
-            write.revision() > self.horizon.revision,
-            has_events,
-            "a write takes a new revision exactly if it has watch events"
+        invariant(
+            (write.revision() > self.horizon.revision) == has_events,
+            "a write takes a new revision exactly if it has watch events",
         );
         let is_rejected = matches!(outcome, Err(Failure::Refused(_)));
-        assert!(!(is_rejected && has_events), "a rejected write changes no key");
+        invariant(!(is_rejected && has_events), "a rejected write changes no key");
         let outcome = outcome?;
         self.horizon.revision = write.revision();
         Ok(outcome)
@@ -159,6 +159,7 @@ impl Mvcc {
 
     /// Adds the current revision and compaction floor to `writes`. Call it once per batch, after the last command.
     pub fn save(&self, writes: &mut WriteSet) {
+        invariant(self.horizon.compacted <= self.horizon.revision, "a compaction never passes the revision");
         writes.put(Family::Meta, REVISION, number(self.horizon.revision));
         writes.put(Family::Meta, COMPACTED, number(self.horizon.compacted));
     }
@@ -212,6 +213,7 @@ impl Mvcc {
         self.write(view, effects, |write| {
             for key in attached {
                 if let Some(current) = range::current(write.view, &key)? {
+                    invariant(current.lease == id, "a key is attached only to its own lease");
                     write.delete(key, &current);
                 }
             }

@@ -17,6 +17,7 @@ use super::range;
 use super::read_budget::ReadBudget;
 use super::record::{Change, Current, Version};
 use super::{Failure, RevisionBounds};
+use crate::invariant::invariant;
 use crate::planted::{Bug, planted};
 use crate::*;
 pub use reads::{is_read_only, is_serializable, measure, read_only};
@@ -96,6 +97,7 @@ impl<'a, 'e> Write<'a, 'e> {
             Some(next) => next.modified,
             None => self.next_revision(),
         };
+        invariant(previous.is_none_or(|previous| previous.modified.main <= modified.main), "a key's revisions ascend");
         write_change(self.view.writes, key, modified, previous, next);
     }
 

@@ -23,6 +23,7 @@ use crate::command::{Batch, Outcome};
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, FOR_STATE, WriteError};
 use crate::engine::{Engine, Merges, Snapshot};
+use crate::invariant::invariant;
 use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
 use crate::mvcc::alarm::Alarms;
@@ -132,6 +133,8 @@ impl StateMachine {
         effects: &mut Effects,
         responses: &mut Vec<(Batch, Vec<Result<Outcome, Error>>)>,
     ) -> Result<(), EngineError> {
+        let is_next = self.applied.is_none_or(|applied| applied.index + 1 == log_id.index);
+        invariant(is_next, "entries are applied in order, and each once");
         match payload {
             Payload::Blank => {}
             Payload::Membership(membership) => {

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use super::proposals::Proposals;
 use crate::command::Command;
+use crate::invariant::invariant;
 use crate::metrics::Metrics;
 use crate::mvcc::apply::LeaseEffect;
 use crate::{Error, Leadership, limits};
@@ -73,7 +74,7 @@ impl Deadlines {
 
     /// Returns up to `max` expired leases, and marks them as being revoked.
     fn take_expired(&mut self, now: Instant, max: usize) -> Vec<i64> {
-        assert!(self.order.len() <= self.leases.len(), "a lease has at most one deadline");
+        invariant(self.order.len() <= self.leases.len(), "a lease has at most one deadline");
         let mut expired = Vec::new();
         while expired.len() < max
             && let Some(&(deadline, id)) = self.order.first()

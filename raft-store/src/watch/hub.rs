@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use super::index::{Group, Index};
 use super::queue::Queue;
 use super::ring::{Revision, Ring};
+use crate::invariant::invariant;
 use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
 use crate::planted::{Bug, planted};
@@ -53,9 +54,9 @@ impl Hub {
     /// visible to readers.
     pub fn publish(&self, horizon: RevisionBounds, events: Vec<Arc<Event>>) {
         let applied = *self.applied.borrow();
-        assert!(applied <= horizon.revision, "apply never lowers the revision");
+        invariant(applied <= horizon.revision, "apply never lowers the revision");
         if applied == horizon.revision {
-            assert!(events.is_empty(), "watch events have a new revision");
+            invariant(events.is_empty(), "watch events have a new revision");
             return;
         }
         self.metrics.revision.set(horizon.revision);

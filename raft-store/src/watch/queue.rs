@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ring::Revision;
+use crate::invariant::invariant;
 use crate::{Event, EventKind, KeyValue, WatchRequest, limits};
 
 /// The queue of revisions for one watcher. It holds only the events that pass the watcher's filter.
@@ -45,7 +46,7 @@ impl State {
         self.bytes -= held(&revision);
         self.events -= revision.events.len();
         if self.revisions.is_empty() {
-            assert_eq!((self.bytes, self.events), (0, 0), "an empty queue counts nothing");
+            invariant(self.bytes == 0 && self.events == 0, "an empty queue counts nothing");
         }
         Some(revision)
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::invariant::invariant;
 use crate::{Event, KeyValue};
 
 /// All events of one revision.
@@ -42,7 +43,7 @@ impl Ring {
             let revision = events[0].kv.mod_revision;
             let newest = self.revisions.back();
             let earliest = newest.map_or(self.complete_from, |(newest, _)| newest.revision + 1);
-            assert!(revision >= earliest, "the revisions in the ring ascend");
+            invariant(revision >= earliest, "the revisions in the ring ascend");
             let bytes = events.iter().map(|event| event_bytes(event)).sum();
             self.revisions.push_back((Revision { revision, events: events.into() }, bytes));
             self.bytes += bytes;

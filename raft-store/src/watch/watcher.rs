@@ -11,6 +11,7 @@ use super::history;
 use super::hub::Hub;
 use super::queue::{Dequeued, Queue, size};
 use super::ring::Revision;
+use crate::invariant::invariant;
 use crate::raft::Applied;
 use crate::{WatchBatch, WatchError, WatchRequest, limits};
 
@@ -52,7 +53,10 @@ impl Watcher {
         loop {
             // Read before the queue is looked at: what is dispatched by now is in the queue by then.
             let dispatched = *self.dispatched.borrow_and_update();
+            let delivered = self.delivered;
             if let Some(batch) = self.poll(dispatched)? {
+                let is_new = batch.events.first().is_none_or(|event| event.kv.mod_revision > delivered);
+                invariant(is_new, "a watcher gets no event of a revision that it has passed");
                 return Ok(batch);
             }
             if self.queue.filter.request.progress {
