@@ -16,6 +16,9 @@ SYSTEM_TESTS = "tests::system"
 SYSTEM_BUDGET_SECONDS = 120
 OTHER_BUDGET_SECONDS = 30
 ROWS = 12
+# How much of a failed test's output is repeated at the end.
+FAILURE_LINES = 25
+FAILURE_COLUMNS = 300
 
 
 @dataclass(frozen=True)
@@ -24,6 +27,7 @@ class Test:
     name: str
     seconds: float
     failed: bool
+    output: str
 
     def __str__(self) -> str:
         return f"{self.binary} {self.name}"
@@ -42,7 +46,8 @@ def read_report(report: Path) -> list[Test]:
     tests = []
     for case in ElementTree.parse(report).iter("testcase"):
         failed = case.find("failure") is not None or case.find("error") is not None
-        tests.append(Test(case.attrib["classname"], case.attrib["name"], float(case.get("time", "0")), failed))
+        output = case.findtext("system-out", "") + case.findtext("system-err", "")
+        tests.append(Test(case.attrib["classname"], case.attrib["name"], float(case.get("time", "0")), failed, output))
     return tests
 
 
@@ -62,6 +67,14 @@ def print_times(tests: list[Test]) -> None:
             print(f"{test.seconds:9.0f}  {test}")
 
 
+def print_failures(tests: list[Test]) -> None:
+    for test in tests:
+        if test.failed:
+            print(f"==> {test} failed. Its output ends with:")
+            for line in test.output.strip().splitlines()[-FAILURE_LINES:]:
+                print(f"    {line[:FAILURE_COLUMNS]}")
+
+
 def print_outcomes(tests: list[Test], skips: list[str]) -> None:
     if skips:
         print("==> These tests were skipped, or a part of each (docs/development/README.md#skipped-tests):")
@@ -76,6 +89,7 @@ def print_outcomes(tests: list[Test], skips: list[str]) -> None:
             outcomes["skipped"] += 1
         else:
             outcomes["passed"] += 1
+    print_failures(tests)
     print(f"==> {outcomes['passed']} passed, {outcomes['skipped']} skipped in whole or in part, {outcomes['failed']} failed")
 
 
