@@ -42,10 +42,8 @@ pub fn across_nodes(kubectl: &Kubectl, nodes: &[&str]) -> Result<()> {
     ensure!(pods.len() == nodes.len(), "{list}");
     for pod in pods {
         eventually("all nodes answer", WAIT_TIMEOUT, || {
-            let mut answers = String::new();
-            for _ in 0..5 * nodes.len() {
-                answers += &kubectl.run(&format!("exec {pod} -- wget -q -O - http://web"))?;
-            }
+            let requests = format!("for i in $(seq {}); do wget -q -O - http://web; done", 5 * nodes.len());
+            let answers = kubectl.run(&format!("exec {pod} -- sh -ec '{requests}'"))?;
             let mut nodes = nodes.iter();
             nodes.try_for_each(|node| contains(&answers, &format!("on {node}")))
         })?;

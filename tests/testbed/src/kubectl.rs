@@ -32,6 +32,8 @@ impl Kubectl {
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.env("KUBECONFIG", &self.kubeconfig).env_remove("KUBECTL_COMMAND_HEADERS");
+        // Garbage collection is a quarter of the processor time of a short command.
+        command.env("GOGC", "off").env("GOMEMLIMIT", "256MiB");
         command.args(split(arguments));
         command
     }
