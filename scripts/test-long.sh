@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
+all=(long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -46,7 +46,7 @@ run_part() {
             PYTHONPATH=tests/testbed COMPARISONS_RECORD=1 scripts/sandbox.sh python3 -B tests/tests/system/comparisons/compare_controllers.py \
                 "${XEBEC:-$CARGO_TARGET_DIR/quick/xebec}"
         ;;
-    install | upgrade | master-files | import | load) scripts/test.sh --profile "$1" ;;
+    long-forms | install | upgrade | master-files | import | load) scripts/test.sh --profile "$1" ;;
     reference) scripts/setup-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;
     migrate) scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && tests/migrate/test.sh "$CARGO_TARGET_DIR/quick" ;;
     clients) scripts/setup-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;

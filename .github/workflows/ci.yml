@@ -92,6 +92,7 @@ jobs:
           - soak
           - load
           - cargo-install
+          - long-forms
           - master-files
           - vm
           - chaos-store

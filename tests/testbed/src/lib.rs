@@ -21,6 +21,7 @@ mod etcd;
 mod faults;
 mod files;
 pub mod flags;
+mod form;
 mod fresh_machine;
 mod host;
 mod kubectl;
@@ -47,6 +48,7 @@ pub use files::{
     beside, binary, built, cache, containerd_1_7, example_images, from_conda, provide_images, python, python_clients,
     repository, script,
 };
+pub use form::short_or_long;
 pub use fresh_machine::FreshMachine;
 pub use host::Host;
 pub use kubectl::{Kubectl, kubectls};

@@ -1,6 +1,6 @@
-//! Runs short versions of the chaos tests, in five minutes in all. They cover store members under mixed faults, with a fixed seed and a new
-//! one; whole masters, with a fixed seed; killed store leaders; and members that lose power. They also prove that the checkers find bugs.
-//! The long versions are described in docs/development/README.md.
+//! Runs short versions of the chaos tests. They cover store members and whole masters under mixed faults, each with a fixed seed; killed
+//! store leaders; and members that lose power. They also prove that the checkers find bugs. The long versions, which draw new seeds, are
+//! described in docs/development/README.md.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -83,11 +83,6 @@ fn the_chaos_checkers_detect_every_deliberately_injected_store_bug() -> Result<(
 #[test]
 fn store_guarantees_hold_under_faults_with_a_fixed_seed() -> Result<()> {
     chaos(&["--seed=1"])
-}
-
-#[test]
-fn store_guarantees_hold_under_faults_with_a_fresh_seed() -> Result<()> {
-    chaos(&[])
 }
 
 #[test]

@@ -4,10 +4,9 @@
 use anyhow::{Result, ensure};
 use tests::{binary, example_images, python};
 
-/// A regular expression that selects the quick cases of `tests/tenants` by name. They include an object of every kind with its numeric
-/// fields at their maximum, and the largest allowed objects of the kinds that are most expensive to process.
-const CASES: &str =
-    "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
+/// A regular expression that selects the quick cases of `tests/tenants` by name: an object of every kind with its numeric fields at their
+/// maximum, and the largest allowed pod and Service. The part `tenants` of `make test-long` runs all cases.
+const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|Service .) largest";
 
 #[test]
 fn extreme_objects_of_one_tenant_do_not_disturb_another_tenant() -> Result<()> {

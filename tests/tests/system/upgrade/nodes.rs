@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{
     Kubectl, Machine, Network, RELEASES, WEB, across_nodes, binary, contains, eventually, ready_nodes, released,
-    released_at, run,
+    released_at, run, short_or_long,
 };
 
 /// The timeout for one step on a busy machine.
@@ -45,7 +45,8 @@ fn cluster_of(old: PathBuf, network: &Network) -> Result<(Kubectl, [Machine; 3])
 
 #[test]
 fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
-    for release in RELEASES {
+    let [oldest, .., newest] = RELEASES;
+    for &release in short_or_long(&[oldest, newest], &RELEASES) {
         let directory = tempfile::tempdir()?;
         let Some(old) = released_at(release, &directory)? else {
             continue;

@@ -2,7 +2,7 @@
 //! must still be created and deleted, keep its data, and leave nothing behind. Another test kills the agent while volumes are in use.
 
 use anyhow::{Context, Result, ensure};
-use tests::{Cluster, Kubectl, eventually};
+use tests::{Cluster, Kubectl, eventually, short_or_long};
 
 use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, grow, pod, run_pods, say};
@@ -31,7 +31,7 @@ fn volume_survives_a_failure_of_every_csi_call() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let mut driver = Driver::start(&kubectl, &[("node-1", cluster.data_dir())])?;
-    for word in WORDS {
+    for &word in short_or_long(&["fail-late", "crash", "hang-late"], &WORDS) {
         let grows = EXPANSION_FAULTS.contains(&word);
         let growth = EXPANSION_CALLS.iter().filter(|_| grows);
         for call in CALLS.iter().chain(growth) {
