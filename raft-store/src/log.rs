@@ -6,6 +6,7 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/wal`.
 
+mod align;
 mod appender;
 mod compression;
 pub mod entry;

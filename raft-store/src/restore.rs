@@ -259,7 +259,7 @@ fn init_new_cluster(
     }
     mvcc.save(&mut writes);
     adopt_members(engine, &mut writes, applied, members.collect())?;
-    LogStorage::bootstrap(&data_dir.log(), ids.members[&options.name], applied)?;
+    LogStorage::bootstrap(&data_dir.log(), ids.members[&options.name], applied, applied.leader_id.term)?;
     Ok(())
 }
 

@@ -34,12 +34,12 @@ const MISSING: &str = "its segments are missing";
 
 impl LogStorage {
     /// Creates the Raft log of a member whose state already contains all entries up to `applied`. The new log has no entries: it only
-    /// records that it was purged up to `applied`, and a vote in that entry's term.
-    pub fn bootstrap(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
+    /// records that it was purged up to `applied`, and a vote in `term`.
+    pub fn bootstrap(path: &Path, member: u64, applied: LogId, term: u64) -> Result<(), OpenError> {
         let records = vec![
             Record::Purged(applied),
             // No leader of an earlier term may be followed.
-            Record::Vote(Vote::new(applied.leader_id.term, member)),
+            Record::Vote(Vote::new(term, member)),
         ];
         Self::create(path, member, records)
     }
@@ -49,7 +49,7 @@ impl LogStorage {
         Self::create(path, member, vec![Record::Vote(vote)])
     }
 
-    fn create(path: &Path, member: u64, records: Vec<Record>) -> Result<(), OpenError> {
+    pub(super) fn create(path: &Path, member: u64, records: Vec<Record>) -> Result<(), OpenError> {
         let log = LogStorage::open(
             path,
             limits::LOG_SEGMENT_BYTES,

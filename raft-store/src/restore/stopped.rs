@@ -18,7 +18,7 @@ use crate::log::{LogStorage, Offline};
 use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::{alarm, range};
-use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied, log_id};
+use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied};
 use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::repair::{inspect, moved_aside};
 use crate::{KeyRange, KeyValue, Member, OpenError, PutRequest, RangeRequest, limits};
@@ -240,8 +240,7 @@ impl StoppedMember {
         let members = BTreeMap::from([(member, info)]);
         adopt_members(&engine, &mut writes, self.last, members)?;
         drop(engine);
-        let vote = log_id(self.term, self.last.index);
-        LogStorage::bootstrap(&data_dir.next_log().map_err(failed)?, member, vote)?;
+        LogStorage::bootstrap(&data_dir.next_log().map_err(failed)?, member, self.last, self.term)?;
         data_dir.adopt_identity(identity).map_err(failed)
     }
 }
@@ -327,6 +326,10 @@ fn replay(engine: &Engine, log: &Offline) -> io::Result<(LogId, Membership)> {
     let (mut last, mut members) = (applied, stored.membership().clone());
     let mut writes = WriteSet::default();
     log.read_after(applied, &mut |entry| {
+        // An entry of an earlier term than the state's was never committed.
+        if Some(entry.log_id) < applied {
+            return Ok(());
+        }
         last = Some(entry.log_id);
         match entry.payload {
             Payload::Normal(proposal) => {

@@ -32,7 +32,7 @@ use crate::fatal::end_process;
 use crate::log::LogStorage;
 use crate::mvcc::apply::Mvcc;
 use crate::mvcc::rows::Rows;
-use crate::raft::{Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage};
+use crate::raft::{Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage, load_applied};
 use crate::repair::Repairs;
 use crate::watch::Hub;
 use crate::{Config, Leadership, Metrics, OpenError};
@@ -45,11 +45,15 @@ pub async fn assemble(startup: &Startup, merges: Merges) -> Result<Store, DataEr
     data_dir.sweep()?;
     let engine = open_engine(&config, &data_dir, merges).await?;
     let mvcc = Mvcc::load(&*engine)?;
+    let (applied, _) = load_applied(&*engine)?;
     let shared = Shared::new(startup, &engine, &mvcc, &metrics);
     let is_low = shared.disk.measure();
     let (outputs, followed, floor) = shared.outputs(mvcc.horizon.compacted);
     let state_machine = StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())?;
     let (parts, log) = parts(startup, &shared, followed, &metrics).await?;
+    if let Some(applied) = applied {
+        log.align_with(applied);
+    }
     let (read_index, leases) = (parts.reads.clone(), parts.leases.clone());
     let (leadership, sole_voter) = (parts.leadership.subscribe(), parts.sole_voter.clone());
     let integrity = parts.integrity.clone();
