@@ -72,7 +72,7 @@ enum Effect {
     None,
     Entry(u64),
     Truncate(Option<LogId>),
-    Purge,
+    Purge(LogId),
     Committed(Option<LogId>),
     Vote(Vote),
 }
@@ -186,7 +186,7 @@ impl Shared {
                 }
                 Record::Purged(id) => {
                     state.purge(id);
-                    Effect::Purge
+                    Effect::Purge(id)
                 }
                 Record::Vote(vote) => {
                     state.vote = Some(vote);
@@ -437,7 +437,11 @@ impl Flusher {
                     invariant(state.position(index) == Some(position), "a written entry is found by its index");
                 }
                 Effect::Truncate(id) => state.truncate_positions(id),
-                Effect::Purge => purged = true,
+                Effect::Purge(id) => {
+                    // The entries after a snapshot do not continue those that this batch has written before it.
+                    state.purge(id);
+                    purged = true;
+                }
                 Effect::Committed(id) => self.committed = id,
                 Effect::Vote(vote) => drop(shared.written_vote.send_replace(Some(vote))),
                 Effect::None => {}

@@ -256,3 +256,18 @@ async fn recovery_rejects_a_raft_log_that_belongs_to_another_member() {
         recover(&Directory::open(dir.path().to_owned(), LOG_SEGMENT_BYTES).unwrap(), MEMBER + 1).map(drop).unwrap_err();
     assert!(refused.to_string().ends_with("offset 0: the segment belongs to another member"), "{refused}");
 }
+
+/// A member with a slow disk may install a snapshot, and receive the entries after it, before earlier entries are written.
+#[tokio::test]
+async fn entries_after_a_snapshot_are_found_if_one_flush_also_wrote_entries_before_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    append(&mut log, 1, 0..2).await;
+    log.enqueue([Record::Entry(entry(1, 2))].into_iter(), None);
+    log.purge(log_id(1, 5)).await.unwrap();
+    append(&mut log, 1, 6..10).await;
+    let handle = log.handle();
+    let state = handle.shared.state.lock();
+    let found = (0..12).filter(|index| state.position(*index).is_some());
+    assert_eq!(Vec::from_iter(found), [6, 7, 8, 9]);
+}
