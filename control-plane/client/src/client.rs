@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::backend::{Backend, Call, User, Verb, WITHOUT_SPEC};
 use crate::read::read;
+use crate::writes::Writes;
 
 /// Any built-in kind with ordinary metadata.
 pub trait Kind:
@@ -252,8 +253,11 @@ impl Client {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<Bytes, Status> {
+        let is_for_pods = path.ends_with("/pods");
         let call = Call { user: self.user.clone(), verb, path, content_type, body, fence: self.fence.clone() };
-        self.backend.call(call).await
+        let response = self.backend.call(call).await;
+        Writes::count(verb, is_for_pods, response.is_ok());
+        response
     }
 
     async fn put<K: Kind>(&self, object: &K, subresource: &str) -> Result<K, Status> {

@@ -19,11 +19,13 @@ pub mod fake;
 mod informer;
 mod label_index;
 mod memoized;
+mod pace;
 mod panics;
 mod queue;
 mod read;
 mod reader;
 pub mod storage;
+mod writes;
 
 pub use admin_kind::AdminKind;
 pub use backend::{Backend, Call, RawEvent, User, Verb, WITHOUT_SPEC, WatchStream};
@@ -39,3 +41,4 @@ pub use memoized::Memoized;
 pub use panics::Panics;
 pub use queue::WorkQueue;
 pub use reader::{ChangedObject, ChangedObjects, ObjectReader};
+pub use writes::Writes;

@@ -1,5 +1,5 @@
 //! A work queue of keys, as in client-go. A key is queued at most once, is never processed concurrently, may be added with a delay, and
-//! backs off while it keeps failing.
+//! backs off while it keeps failing. Unlike in client-go, a key is also held back while it writes too much.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/workqueue`.
 
@@ -13,6 +13,9 @@ use health::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
+
+use crate::pace::Pace;
+use crate::writes::Writes;
 
 /// The delays before a key that has failed is processed again.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1000));
@@ -34,6 +37,8 @@ struct State<T> {
     /// The time at which the work queue last made progress: a worker took a key, or a key was added while the queue was empty.
     moved: Instant,
     failures: HashMap<T, u32>,
+    /// The rate limits of the keys that have written lately.
+    paces: HashMap<T, Pace>,
     sequence: u64,
     closed: bool,
 }
@@ -67,6 +72,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
             timers: HashMap::new(),
             moved: Instant::now(),
             failures: HashMap::new(),
+            paces: HashMap::new(),
             sequence: 0,
             closed: false,
         };
@@ -91,18 +97,10 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         if delay.is_zero() {
             return self.add(key);
         }
-        let mut state = self.0.0.lock();
-        state.sequence += 1;
-        let timer = (Instant::now() + delay.min(LONGEST_TIMER), state.sequence);
-        if state.timers.get(&key).is_some_and(|known| *known < timer) {
-            return;
+        let is_earliest = self.0.0.lock().set_timer(key, Instant::now() + delay.min(LONGEST_TIMER));
+        if is_earliest {
+            self.0.1.notify_one();
         }
-        if let Some(later) = state.timers.insert(key.clone(), timer) {
-            state.delayed.remove(&later);
-        }
-        state.delayed.insert(timer, key);
-        drop(state);
-        self.0.1.notify_one();
     }
 
     /// Adds the key after `period`. Further calls for the same key during that period are merged into this one, so the key is added only
@@ -130,6 +128,33 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
     /// Resets the key's backoff after a success.
     pub fn forget(&self, key: &T) {
         self.0.0.lock().failures.remove(key);
+    }
+
+    /// Charges the writes of a reconciliation to the key's rate limits, whose bursts grow with `desired_pods`. Call it before
+    /// [`done`](Self::done).
+    pub fn charge(&self, key: T, writes: Writes, desired_pods: u32) {
+        let now = Instant::now();
+        self.0.0.lock().paces.entry(key).or_insert_with(|| Pace::new(now)).charge(writes, desired_pods, now);
+    }
+
+    /// Gives the key its whole bursts again.
+    pub fn reset_pace(&self, key: &T) {
+        self.0.0.lock().paces.remove(key);
+    }
+
+    /// Frees the rate limits of the keys that have stopped writing. Whoever charges keys must call it now and then.
+    pub fn forget_idle_paces(&self) {
+        let now = Instant::now();
+        let paces = &mut self.0.0.lock().paces;
+        paces.retain(|_, pace| !pace.is_idle(now));
+        crate::shrink(paces);
+    }
+
+    /// Returns the keys that have been held back for a minute, because they keep creating objects.
+    pub fn hot_loops(&self) -> Vec<T> {
+        let now = Instant::now();
+        let state = self.0.0.lock();
+        state.paces.iter().filter(|(_, pace)| pace.is_hot_loop(now)).map(|(key, _)| key.clone()).collect()
     }
 
     pub fn failures(&self, key: &T) -> u32 {
@@ -207,7 +232,28 @@ impl<T: Clone + Eq + Hash> State<T> {
         }
     }
 
+    /// Sets the key's timer, unless it has an earlier one. Returns whether it did.
+    fn set_timer(&mut self, key: T, at: Instant) -> bool {
+        self.sequence += 1;
+        let timer = (at, self.sequence);
+        if self.timers.get(&key).is_some_and(|known| *known < timer) {
+            return false;
+        }
+        if let Some(later) = self.timers.insert(key.clone(), timer) {
+            self.delayed.remove(&later);
+        }
+        self.delayed.insert(timer, key);
+        true
+    }
+
     fn push(&mut self, key: T) {
+        if let Some(ready_at) = self.paces.get(&key).map(|pace| pace.ready_at)
+            && ready_at > Instant::now()
+        {
+            self.dirty.remove(&key);
+            self.set_timer(key, ready_at);
+            return;
+        }
         let queued = self.metrics.as_ref().map(QueueMetrics::queued);
         if self.ready.is_empty() {
             self.moved = Instant::now();
@@ -287,5 +333,33 @@ mod tests {
         assert_eq!(queue.stalled_for(), minute);
         queue.next().await;
         assert_eq!(queue.stalled_for(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn paced_key_delays_no_other_key_and_is_released_by_time_or_by_a_reset() {
+        let queue = WorkQueue::new();
+        let start = Instant::now();
+        let create_pods =
+            || queue.charge("hot", Writes { has_written: true, has_created: true, created_pods: 100 }, 100);
+        (0..4).for_each(|_| create_pods());
+        queue.add("hot");
+        queue.add("other");
+        for expected in [("other", 0), ("hot", 10)] {
+            let key = queue.next().await.expect("open");
+            assert_eq!((key, start.elapsed().as_secs()), expected);
+            queue.done(&key);
+        }
+        create_pods();
+        queue.forget_idle_paces();
+        queue.add("hot");
+        assert_eq!(queue.len(), 0);
+        queue.reset_pace(&"hot");
+        queue.add("hot");
+        assert_eq!(queue.len(), 1);
+
+        create_pods();
+        tokio::time::advance(Duration::from_secs(10)).await;
+        queue.forget_idle_paces();
+        assert!(queue.0.0.lock().paces.is_empty());
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api_client::{Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Summaries, WorkQueue};
+use api_client::{Change, Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Summaries, WorkQueue};
 use dyn_async::dyn_async;
 use health::Health;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -28,6 +28,11 @@ pub(crate) type Queue = WorkQueue<ObjectKey>;
 #[dyn_async]
 pub(crate) trait Controller: Send + Sync + 'static {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome;
+
+    /// Returns how many pods the object asks for, if it is a workload. The key may write that much more before it is paced.
+    fn desired_pods(&self, _: &ObjectKey) -> Option<i32> {
+        None
+    }
 }
 
 /// The dependencies of a controller: its API client, the shared informers, its event recorder and the clock. Cheap to clone.
@@ -72,10 +77,19 @@ impl Context {
     }
 }
 
-/// Registers a handler that adds an object's key to `queue` whenever `informer` sees a change of that object.
+/// Registers a handler that adds an object's key to `queue` whenever `informer` sees a change of that object. A new generation is new
+/// work, so what the key wrote earlier does not delay it.
 pub(crate) fn enqueue_on_change<K: Kind>(informer: &Informer<K>, queue: &Queue) {
     let queue = queue.clone();
-    informer.on_change(move |change| queue.add(ObjectKey::of(change.object().as_ref())));
+    informer.on_change(move |change| {
+        let key = ObjectKey::of(change.object().as_ref());
+        if let Change::Applied { old, new } = change
+            && old.as_ref().and_then(|old| old.metadata().generation) != new.metadata().generation
+        {
+            queue.reset_pace(&key);
+        }
+        queue.add(key);
+    });
 }
 
 /// Returns the duration from `now` until `at`, or zero if `at` has passed.

@@ -90,6 +90,10 @@ struct DaemonSetController {
 
 #[dyn_async]
 impl Controller for DaemonSetController {
+    fn desired_pods(&self, key: &ObjectKey) -> Option<i32> {
+        Some(self.sets.get(key)?.status.as_ref()?.desired_number_scheduled)
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(set) = self.sets.get(key) else {
             self.expectations.forget(key);

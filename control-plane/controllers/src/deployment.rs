@@ -114,6 +114,10 @@ impl Rollout {
 
 #[dyn_async]
 impl Controller for DeploymentController {
+    fn desired_pods(&self, key: &ObjectKey) -> Option<i32> {
+        self.deployments.get(key)?.spec.replicas
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(deployment) = self.deployments.get(key) else {
             self.batcher.forget(key);

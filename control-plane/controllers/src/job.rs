@@ -159,6 +159,12 @@ fn resource_version(job: &Job) -> u64 {
 
 #[dyn_async]
 impl Controller for JobController {
+    fn desired_pods(&self, key: &ObjectKey) -> Option<i32> {
+        let job = self.jobs.get(key)?;
+        let spec = job.spec.as_ref()?;
+        spec.completions.max(spec.parallelism)
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         // A former job's pod that cannot be written does not hold up the job that has its name now.
         let job = self.jobs.get(key);

@@ -140,6 +140,10 @@ impl<K: Replicated> ReplicaController<K> {
 
 #[dyn_async]
 impl<K: Replicated> Controller for ReplicaController<K> {
+    fn desired_pods(&self, key: &ObjectKey) -> Option<i32> {
+        Some(self.owners.get(key)?.replicas())
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(owner) = self.owners.get(key) else {
             self.expectations.forget(key);

@@ -2,13 +2,13 @@
 //! tasks.
 //!
 //! It contains no logic of any particular controller. If a reconciliation panics, its key is retried. If a controller or one of its tasks
-//! ends, it is restarted. Both happen with backoff, and the health check `controllers` fails in the meantime.
+//! ends, it is restarted. Both happen with backoff, and the health check `controllers` fails in the meantime. Every key is paced by what it writes.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Client, EventRecorder, Informers, ObjectKey, Panics, User};
+use api_client::{Backend, Client, EventRecorder, Informers, ObjectKey, Panics, User, Writes};
 use bytes::Bytes;
 use futures::FutureExt;
 use health::{Check, Health};
@@ -22,12 +22,14 @@ use crate::context::{Context, Controller, Queue};
 use crate::options::Options;
 use crate::table::{ROWS, Row};
 
-const FIX: &str = "it is retried automatically; if this lasts, correct or delete the object that it names, and report the bug with the log";
+const FIX: &str = "it is retried automatically; if this lasts, correct or delete the object that it names, and report a panic or a stall with the log";
 
 /// The time after which a controller counts as stalled if its work queue has keys but no worker takes one. It is twice the timeout of a
 /// request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
+/// The most keys that one controller names in the health check.
+const NAMED_KEYS_LIMIT: usize = 3;
 
 /// Runs all controllers until `shutdown` is cancelled, and returns when every one of them has stopped.
 ///
@@ -123,7 +125,7 @@ async fn run_controller(row: &'static Row, context: Context, panics: Arc<Panics>
         }
         tokio::select! {
             ended = workers.join_next() => ended,
-            () = report_stalls(&queue, context.health.check(row.name, FIX)) => None,
+            () = monitor(&queue, context.health.check(row.name, FIX)) => None,
         }
     };
     let ended = context.shutdown.run_until_cancelled(working).await;
@@ -132,26 +134,48 @@ async fn run_controller(row: &'static Row, context: Context, panics: Arc<Panics>
     ended.flatten().unwrap_or(Ok(()))
 }
 
-/// Fails the health check `check` while the queue is stalled, that is, while it has keys and no worker takes one. Never returns.
-async fn report_stalls(queue: &Queue, check: Check) {
-    let is_stalled = || queue.stalled_for() >= STALL_TIMEOUT;
+/// Fails the health check `check` while the queue has a problem. Never returns.
+async fn monitor(queue: &Queue, check: Check) {
+    // The controller's supervisor reports to the same check.
+    let mut has_failed = false;
     loop {
         tokio::time::sleep(PROBE_PERIOD).await;
-        if is_stalled() {
-            check.fail(format_args!("objects wait, and none was taken for {STALL_TIMEOUT:?}"));
-            while is_stalled() {
-                tokio::time::sleep(PROBE_PERIOD).await;
-            }
+        queue.forget_idle_paces();
+        let problem = problem(queue);
+        if let Some(cause) = &problem {
+            check.fail(cause);
+        } else if has_failed {
             check.pass();
         }
+        has_failed = problem.is_some();
     }
+}
+
+fn problem(queue: &Queue) -> Option<String> {
+    if queue.stalled_for() >= STALL_TIMEOUT {
+        return Some(format!("objects wait, and none was taken for {STALL_TIMEOUT:?}"));
+    }
+    let mut keys = Vec::from_iter(queue.hot_loops().iter().map(ObjectKey::to_string));
+    if keys.is_empty() {
+        return None;
+    }
+    keys.sort();
+    keys.truncate(NAMED_KEYS_LIMIT);
+    Some(format!(
+        "keeps creating objects for {}, and is rate-limited; see whether they fail, or are changed or deleted",
+        keys.join(", ")
+    ))
 }
 
 async fn work(row: &'static Row, queue: Queue, controller: Arc<dyn Controller>, panics: Arc<Panics>) {
     while let Some(key) = queue.next().await {
         let span = tracing::info_span!("reconcile", controller = row.name, %key);
         let reconciled = reconcile(row, controller.as_ref(), &panics, &key);
-        if reconciled.instrument(span).await {
+        let (has_succeeded, writes) = Writes::of(reconciled.instrument(span)).await;
+        if !writes.is_empty() {
+            queue.charge(key.clone(), writes, controller.desired_pods(&key).map_or(0, i32::unsigned_abs));
+        }
+        if has_succeeded {
             queue.forget(&key)
         } else {
             queue.retry(key.clone())

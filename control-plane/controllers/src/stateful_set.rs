@@ -80,6 +80,10 @@ struct StatefulSetController {
 
 #[dyn_async]
 impl Controller for StatefulSetController {
+    fn desired_pods(&self, key: &ObjectKey) -> Option<i32> {
+        self.sets.get(key)?.spec.replicas
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let superseded = self.superseded.lock().remove(key);
         let Some(set) = self.sets.get(key) else {

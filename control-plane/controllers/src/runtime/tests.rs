@@ -7,7 +7,7 @@ use api_client::{Call, RawEvent, WatchStream};
 use api_machinery::Status;
 use dyn_async::dyn_async;
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -113,4 +113,44 @@ async fn a_broken_controller_fails_the_health_check_until_it_recovers() {
         informers.stop();
         assert_eq!(health.problems(), []);
     }
+}
+
+/// The number of pods that [`Replacing`] will still create.
+static PODS_LEFT: AtomicUsize = AtomicUsize::new(1000);
+
+/// A controller whose pods fail at once.
+struct Replacing(Client, Queue);
+
+#[dyn_async]
+impl Controller for Replacing {
+    async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        self.0.post::<Pod>(key.namespace(), "", "", &()).await?;
+        if PODS_LEFT.fetch_sub(1, SeqCst) > 1 {
+            self.1.add(key.clone());
+        }
+        Ok(())
+    }
+}
+
+fn start_replacing(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
+    queue.add(ObjectKey::new("shop", "web"));
+    Arc::new(Replacing(context.client.clone(), queue.clone()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_that_keeps_creating_pods_is_paced_and_its_key_is_reported_until_it_stops() {
+    const REPLACING: &[Row] = &[Row { start: start_replacing, ..BREAKABLE[0] }];
+    let options = Options::default();
+    let health = options.health.clone();
+    let backend = Arc::new(OneNode);
+    let informers = Informers::new(backend.clone());
+    tokio::spawn(run(REPLACING, backend, informers, options, None, CancellationToken::new()));
+    sleep(Duration::from_secs(50)).await;
+    assert!((390..400).contains(&PODS_LEFT.load(SeqCst)), "{PODS_LEFT:?}");
+    assert_eq!(health.problems(), []);
+    sleep(Duration::from_secs(25)).await;
+    assert!(health.problems()[0].cause.starts_with("ttl-controller: keeps creating objects for shop/web,"));
+    sleep(Duration::from_secs(40)).await;
+    assert_eq!(PODS_LEFT.load(SeqCst), 0);
+    assert_eq!(health.problems(), []);
 }
