@@ -131,6 +131,11 @@ impl Client {
         self.send(Verb::Post, path::<K>(namespace, "", ""), encode::<K, K>(object)?).await
     }
 
+    /// Returns the object as [`Client::create`] would store it, and stores nothing.
+    pub async fn create_dry_run<K: Kind>(&self, namespace: Option<&str>, object: &K) -> Result<K, Status> {
+        self.send(Verb::Post, path::<K>(namespace, "", "") + "?dryRun=All", encode::<K, K>(object)?).await
+    }
+
     /// Replaces the object (but not its status, where that is a subresource). Fails with a conflict if it has changed.
     pub async fn update<K: Kind>(&self, object: &K) -> Result<K, Status> {
         self.put(object, "").await

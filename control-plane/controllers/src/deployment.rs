@@ -12,6 +12,7 @@ mod rollback;
 mod status;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, Kind, ObjectKey, is_already_exists, is_not_found};
 use dyn_async::dyn_async;
@@ -71,6 +72,12 @@ const STEPS_AT_ONCE: usize = 3;
 
 /// How long a new Deployment waits for a ReplicaSet that an earlier Deployment of the same name left behind to be orphaned or deleted.
 const ADOPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
+
+/// Why a Deployment gets no further ReplicaSet.
+const TEMPLATE_IS_CHANGED: &str = "the API server changes its pod template; exempt ReplicaSets from mutating webhooks and policies, \
+                                   or remove the fields whose feature gate is off";
+/// How often such a Deployment is tried again. No event tells the controller that admission has changed.
+const TEMPLATE_RETRY: Duration = Duration::from_secs(30);
 
 /// Returns whether the ReplicaSet has this Deployment's template and was left behind by an earlier Deployment of the same name.
 fn is_left_behind(set: &ReplicaSet, deployment: &Deployment) -> bool {
@@ -306,13 +313,7 @@ impl DeploymentController {
             }
             Err(status) if is_namespace_terminating(&status) => return Err(status.into()),
             Err(status) => {
-                let message = format!("Failed to create new replica set \"{}\": {status}", set.name());
-                if let Some(failed) = reporter.failed_create(&rollout.deployment, &message) {
-                    let deployment = Deployment { status: Some(failed), ..rollout.deployment.clone() };
-                    // The failure to create is the bigger news; this report is repeated with the next attempt.
-                    let _ = self.context.client.update_status(&deployment, &deployment.status).await;
-                }
-                self.event(&rollout.deployment, EventType::Warning, "ReplicaSetCreateError", message);
+                self.report_failed_create(&rollout.deployment, &set, &status.to_string()).await;
                 return Err(status.into());
             }
         };
@@ -324,6 +325,24 @@ impl DeploymentController {
         self.set_revision(&mut rollout.deployment, &created, status).await?;
         rollout.new = Some(created);
         Ok(())
+    }
+
+    async fn report_failed_create(&self, deployment: &Deployment, set: &ReplicaSet, why: &str) {
+        let message = format!("Failed to create new replica set \"{}\": {why}", set.name());
+        if let Some(failed) = Reporter::new(self.context.now()).failed_create(deployment, &message) {
+            let deployment = Deployment { status: Some(failed), ..deployment.clone() };
+            // The failure to create is the bigger news; this report is repeated with the next attempt.
+            let _ = self.context.client.update_status(&deployment, &deployment.status).await;
+        }
+        self.event(deployment, EventType::Warning, "ReplicaSetCreateError", message);
+    }
+
+    /// Returns whether a dry run shows that the API server would store `set` with a template other than the Deployment's.
+    async fn is_changed_on_creation(&self, deployment: &Deployment, set: &ReplicaSet) -> bool {
+        let mut unnamed = set.clone();
+        unnamed.metadata.generate_name = unnamed.metadata.name.take();
+        let stored = self.context.client.create_dry_run(Some(deployment.namespace()), &unnamed).await;
+        stored.is_ok_and(|stored| !revision::is_of(&stored, deployment))
     }
 
     /// Handles a name conflict when creating a ReplicaSet. The name belongs either to this Deployment's own set, which the informer does
@@ -351,6 +370,12 @@ impl DeploymentController {
         if age < ADOPTION_TIMEOUT && is_left_behind(&existing, &rollout.deployment) {
             // It is about to be adopted, or to go; a set with another name would replace all its pods.
             return Err(Error::NotReady(rejection.to_string()));
+        }
+        if self.is_changed_on_creation(&rollout.deployment, set).await {
+            // A set with any other hash would look like a collision too.
+            self.report_failed_create(&rollout.deployment, set, TEMPLATE_IS_CHANGED).await;
+            self.queue.add_after(ObjectKey::of(&rollout.deployment), TEMPLATE_RETRY);
+            return Err(Error::NotReady(TEMPLATE_IS_CHANGED.into()));
         }
         let mut deployment = rollout.deployment.clone();
         let status = deployment.status.get_or_insert_default();

@@ -17,6 +17,7 @@ mod volume;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::storage::{self, BY_CLAIM};
 use api_client::{EventRecorder, EventType, Informer, ObjectKey};
@@ -32,7 +33,7 @@ use super::latest::AssumeCache;
 use super::uses_volumes;
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
-use crate::support::{Meta, node_name};
+use crate::support::{Backoff, Meta, node_name};
 
 /// The `source.component` of the Events that the PersistentVolume binder records.
 const SOURCE: &str = "persistentvolume-controller";
@@ -50,6 +51,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         nodes: context.informer(),
         last_events,
         locks: VolumeLocks::default(),
+        queue: queue.clone(),
+        selections: Backoff::new(Duration::from_secs(1), Duration::from_secs(10)),
     })
 }
 
@@ -66,6 +69,9 @@ struct Binder {
     nodes: Informer<Node>,
     last_events: LastEvents,
     locks: VolumeLocks,
+    queue: Queue,
+    /// The backoff for selecting a node again after the provisioner has rejected it, by the claim's UID. It equals the scheduler's.
+    selections: Backoff<String>,
 }
 
 #[dyn_async]
@@ -114,6 +120,13 @@ impl Binder {
                 Ok(())
             }
             claim::Step::Change(changed) => self.claims.update(&changed).await.map(drop),
+            claim::Step::SelectNode(changed) => {
+                if let Some(wait) = self.selections.next(claim.uid().to_owned()) {
+                    self.queue.add_after(key.clone(), wait);
+                    return Ok(());
+                }
+                self.claims.update(&changed).await.map(drop)
+            }
             claim::Step::Provision(provisioner) => {
                 if let Some(changed) = claim::with_provisioner(&claim, &provisioner) {
                     self.claims.update(&changed).await?;

@@ -12,6 +12,7 @@ mod devices;
 mod faults;
 mod fixture;
 mod garbage;
+mod hot_loops;
 mod load_balancers;
 mod nodes;
 mod orphans;

@@ -52,6 +52,8 @@ pub(super) enum Step {
     Wait(Option<VolumeEvent>),
     /// Update the claim to this state. The next step is decided after that write.
     Change(Box<PersistentVolumeClaim>),
+    /// Update the claim to this state, which names its pod's node.
+    SelectNode(Box<PersistentVolumeClaim>),
     /// Wait for the named provisioner to create a volume.
     Provision(String),
     /// Mark the claim as lost: it was bound, but its volume no longer belongs to it.
@@ -174,7 +176,7 @@ fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View
     if waits && claim.annotation(storage::SELECTED_NODE).is_none() {
         return match &view.node {
             Some(node) if !is_manual => {
-                Step::Change(Box::new(annotated(claim, &[(storage::SELECTED_NODE, node.name())])))
+                Step::SelectNode(Box::new(annotated(claim, &[(storage::SELECTED_NODE, node.name())])))
             }
             _ => Step::Wait(Some(waiting(&view.pods))),
         };

@@ -34,7 +34,7 @@ fn step(claim: &PersistentVolumeClaim, view: &View) -> String {
         Step::Wait(Some(event)) => format!("{}: {}", event.reason, event.message),
         Step::Lose(event) => event.reason.into(),
         Step::Provision(by) => format!("provision by {by}"),
-        Step::Change(changed) => {
+        Step::Change(changed) | Step::SelectNode(changed) => {
             let class = storage::claim_class(&changed).unwrap_or("-");
             let node = changed.annotation(storage::SELECTED_NODE).unwrap_or("-");
             format!("class {class}, node {node}")
