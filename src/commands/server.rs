@@ -328,17 +328,17 @@ async fn start(
     let mut extensions = extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
     let history = journal::prepare(args, &store, &versions, &mut extensions);
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
-    let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
-    let (embedded, terms, peers) = (Arc::new(embedded), leadership(&store), living.clone());
-    let control_plane = ControlPlane::start(config, pki.clone(), embedded, terms, peers, extensions).await?;
+    let embedded = Arc::new(EmbeddedStore::new(store.clone(), server.to_owned(), versions));
+    let terms = leadership(&store, lifetime.backoff.clone());
+    let control_plane = ControlPlane::start(config, pki.clone(), embedded, terms, living.clone(), extensions).await?;
+    lifetime.tasks.spawn(lifetime.backoff.clone().run(store.clone(), living.clone(), lifetime.shutdown.clone()));
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     let agent = async {
         settings::save(&settings.borrow().clone(), server)?;
         follower.announce().await;
         masters::keep_bundle(&store, server).await?;
         watch_keys(&store, server, pki.clone(), health, lifetime);
-        let (api, shutdown) = (&control_plane, node_shutdown.clone());
-        own_node::start(args, resolved, &settings, api, &pki, shutdown, lifetime)
+        own_node::start(args, resolved, &settings, &control_plane, &pki, node_shutdown.clone(), lifetime)
     };
     let agent = match agent.await {
         Ok(agent) => agent,

@@ -77,10 +77,11 @@ impl Member {
 
     /// Kills the member's process with SIGKILL.
     pub async fn kill(&mut self) -> Result<()> {
-        match self.process.take() {
-            Some(process) => process.kill_async().await,
-            None => Ok(()),
+        if let Some(process) = self.process.take() {
+            process.kill_async().await?;
         }
+        testbed::forget_crashes(&self.data());
+        Ok(())
     }
 
     /// Stops the member as a service manager does: with SIGTERM, and with SIGKILL after `limit`.

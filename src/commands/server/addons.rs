@@ -16,7 +16,8 @@ pub(super) fn start(
     control_plane: &ControlPlane,
     lifetime: &Lifetime,
 ) {
-    let (leadership, store) = (leadership(store), store.clone());
+    let leadership = leadership(store, lifetime.backoff.clone());
+    let store = store.clone();
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let helm = addons::HelmConfig {
         find_program: node::find_program,

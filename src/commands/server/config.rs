@@ -47,12 +47,14 @@ pub(super) fn follower(
 }
 
 /// Converts the store's Raft leadership to the control plane's `Leadership`. Its value is the write fence of the current term while this
-/// member leads, and `None` otherwise.
-pub(super) fn leadership(store: &raft_store::Store) -> Leadership {
+/// member leads and `backoff` has elapsed, and `None` otherwise.
+pub(super) fn leadership(store: &raft_store::Store, backoff: masters::CrashLoopBackoff) -> Leadership {
     let mut source = store.leadership();
     let fence = |now: &raft_store::Leadership| now.is_leader.then(|| fence_of_term(now.term));
-    let (sender, leadership) = watch::channel(fence(&source.borrow_and_update()));
+    let (sender, leadership) = watch::channel(None);
     tokio::spawn(async move {
+        backoff.elapsed().await;
+        source.mark_changed();
         while source.changed().await.is_ok() {
             let now = fence(&source.borrow_and_update());
             sender.send_if_modified(|known| {

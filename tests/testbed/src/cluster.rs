@@ -187,7 +187,9 @@ impl Cluster {
 
     /// Kills the server with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
-        self.server.take().context("not running")?.kill()
+        self.server.take().context("not running")?.kill()?;
+        crate::forget_crashes(self.data_dir());
+        Ok(())
     }
 
     /// Stops the server with SIGTERM, and waits for a clean exit.

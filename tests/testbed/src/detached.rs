@@ -225,7 +225,9 @@ impl Detached {
 
     /// Sends the signal to a process, and waits until it has ended.
     pub fn stop(&self, name: &str, signal: Signal) -> Result<()> {
-        self.daemon(name).stop(signal)
+        self.daemon(name).stop(signal)?;
+        crate::forget_crashes(&self.directory.join(name));
+        Ok(())
     }
 
     /// Removes the processes, containers, hosts and data of the testbed. Other files in its directory stay.

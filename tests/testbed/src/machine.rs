@@ -136,7 +136,9 @@ impl Machine {
 
     /// Kills the server with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
-        self.process.take().context("not running")?.kill()
+        self.process.take().context("not running")?.kill()?;
+        forget_crashes(self.data_dir());
+        Ok(())
     }
 
     /// Restarts the whole machine as after a power loss, except that unsynced writes survive.
@@ -254,4 +256,15 @@ pub fn ready_nodes(kubectl: &Kubectl, wanted: usize) -> Result<()> {
         ensure!(ready.count() == wanted, "{nodes}");
         Ok(())
     })
+}
+
+/// Returns the file in which a master counts its crashes.
+pub fn crash_count(data_dir: &Path) -> PathBuf {
+    data_dir.join("server/controller-crashes")
+}
+
+/// Keeps a master that was killed on purpose from taking that for a crash of its controllers, and delaying them.
+pub fn forget_crashes(data_dir: &Path) {
+    // Only a master that has just begun to lead has the file.
+    let _ = std::fs::remove_file(crash_count(data_dir));
 }

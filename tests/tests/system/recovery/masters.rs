@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rand::distr::{Alphanumeric, SampleString};
 use tests::{
-    CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built, contains, eventually,
-    ready_nodes, run, token, xebec,
+    CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built, contains, crash_count,
+    eventually, ready_nodes, run, token, xebec,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -321,4 +321,31 @@ fn sole_master_starts_with_damaged_history_and_refuses_to_with_a_damaged_object(
     let mut process = master.process.take().context("it runs")?;
     eventually("it refuses to start", WAIT_TIMEOUT, || process.ended()?.context("it still runs"))?;
     contains(&std::fs::read_to_string(master.log())?, "xebec cluster restore SNAPSHOT")
+}
+
+#[test]
+fn master_in_a_crash_loop_serves_the_api_without_controllers_and_hands_them_to_another_master() -> Result<()> {
+    let network = Network::new()?;
+    let mut flags = vec!["--disable-agent".to_owned()];
+    let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
+    let count = crash_count(first.data_dir());
+    let boot_id = eventually("the start of the controllers is recorded", WAIT_TIMEOUT, || {
+        Ok(std::fs::read_to_string(&count)?.strip_suffix("\n1").context("no count")?.to_owned())
+    })?;
+    first.kubectl()?;
+    first.kill()?;
+    std::fs::write(&count, format!("{boot_id}\n9"))?;
+    first.spawn()?;
+    shows(&first, "controller-backoff: this master has crashed 9 times")?;
+    eventually("it is ready", WAIT_TIMEOUT, || contains(&curl(&first.host, "/readyz")?, " 200"))?;
+    let kubectl = first.kubectl()?;
+    kubectl.run("create namespace late")?;
+    let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+    let account = || kubectl.run("get serviceaccount default --namespace=late");
+    ensure!(account().is_err(), "the controllers run");
+
+    flags.push(format!("--join=https://{}:6443", first.host.address));
+    flags.push(format!("--token={}", secret.trim()));
+    let _second = Machine::start(network.host(12)?, "server", "second", &flags)?;
+    eventually("the other master runs the controllers", WAIT_TIMEOUT, account).map(drop)
 }
