@@ -4,6 +4,7 @@ mod incoming;
 mod items;
 mod list;
 mod request;
+mod unsent;
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,6 +20,7 @@ pub(crate) use incoming::IncomingBody;
 pub(crate) use items::Items;
 pub(crate) use list::ListBody;
 pub(crate) use request::{BODY_BYTES_LIMIT, RequestBody};
+pub(crate) use unsent::Unsent;
 
 /// How long a client may take to read one chunk of a response, typically some tens of kilobytes, before the response is aborted.
 pub(crate) const UNREAD_TIMEOUT: Duration = Duration::from_secs(300);

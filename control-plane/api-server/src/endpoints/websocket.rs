@@ -133,7 +133,8 @@ async fn carry(socket: WebSocket, mut pieces: ByteStream, messages: Messages) {
     let mut waiting: Vec<Message> = messages.initial_message().into_iter().collect();
     loop {
         for message in waiting.drain(..) {
-            let sent = tokio::time::timeout(UNREAD_TIMEOUT, client.send(message)).await;
+            // The socket copies the message. The original keeps its reservation in a memory budget until that copy is sent.
+            let sent = tokio::time::timeout(UNREAD_TIMEOUT, client.send(message.clone())).await;
             if !matches!(sent, Ok(Ok(()))) {
                 return;
             }

@@ -101,3 +101,16 @@ async fn replayed_deletion_of_a_custom_resource_has_the_current_version_and_defa
     assert_eq!(seen[0]["object"]["apiVersion"], "example.com/v1");
     assert_eq!(seen[0]["object"]["spec"], json!({"color": "red", "size": 3}));
 }
+
+#[tokio::test]
+async fn large_events_keep_their_place_among_the_small_ones_that_are_sent_together() {
+    let server = start().await;
+    for (name, bytes) in [("a", 1), ("b", 50_000), ("c", 50_000), ("d", 1), ("e", 1), ("f", 50_000)] {
+        let map = json!({"metadata": {"name": name, "labels": {"app": "web"}}, "data": {"all": "x".repeat(bytes)}});
+        server.post(MAPS, &map).await.expect("created");
+    }
+    assert_eq!(
+        watched(&server, "", async {}).await,
+        ["ADDED a", "ADDED b", "ADDED c", "ADDED d", "ADDED e", "ADDED f"]
+    );
+}

@@ -61,10 +61,17 @@ impl RequestBody {
     }
 }
 
-/// A request body together with its reservation in the memory budget for large bodies.
-struct Reserved {
+/// Bytes of a body together with their reservation in a memory budget.
+pub(super) struct Reserved {
     body: Bytes,
     _reservation: Reservation<'static>,
+}
+
+impl Reserved {
+    /// Returns `body` as bytes that hold `reservation` until their last part is dropped.
+    pub(super) fn bytes(body: Bytes, reservation: Reservation<'static>) -> Bytes {
+        Bytes::from_owner(Self { body, _reservation: reservation })
+    }
 }
 
 impl AsRef<[u8]> for Reserved {
@@ -108,7 +115,7 @@ async fn read(mut body: IncomingBody, user: &str) -> Result<Bytes, Status> {
         all.extend_from_slice(&data);
     }
     let body = if all.is_empty() { first } else { all.freeze() };
-    Ok(if body.len() < SMALL_BYTES { body } else { Bytes::from_owner(Reserved { body, _reservation: reservation }) })
+    Ok(if body.len() < SMALL_BYTES { body } else { Reserved::bytes(body, reservation) })
 }
 
 fn reserve(reservation: &mut Reservation<'_>, bytes: usize) -> Result<(), Status> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::Status;
+use bytes::Bytes;
 use features::Gate;
 use futures::future::ready;
 use futures::stream;
@@ -14,7 +15,7 @@ use http::header::HeaderValue;
 use rand::Rng;
 
 use super::watch_body::{WatchBody, WatchForm};
-use crate::endpoints::body::{ByteStream, ResponseBody};
+use crate::endpoints::body::{ByteStream, ResponseBody, Unsent};
 use crate::endpoints::websocket::{Messages, WebSocketClient};
 use crate::endpoints::{Context, Response, compression};
 use crate::handlers::Core;
@@ -28,10 +29,24 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The upper limit of a watch's `timeoutSeconds`. It keeps the deadline from overflowing the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
+const TOO_MUCH_UNSENT: &str = "Too many events of watches have not been read, please try again later.";
+
+/// What the response of a watch needs to know of its format.
+struct Channel {
+    content_type: HeaderValue,
+    messages: Messages,
+    /// The event that ends the watch if its user has too many unsent bytes.
+    rejection: Bytes,
+}
+
 pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let query = &cx.query;
     let form = WatchForm::new(core, cx, &cx.info)?;
-    let channel = (form.content_type(), form.messages());
+    let channel = Channel {
+        content_type: form.content_type(),
+        messages: form.messages(),
+        rejection: form.error(&Status::too_many_requests(TOO_MUCH_UNSENT, 1)),
+    };
     let scope = Arc::new(cx.scope(resource)?);
     let cache = resource.stored("watch")?;
     resource.wait_until_fresh(&core.caches, ReadRevision::Any).await?;
@@ -79,18 +94,25 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Resul
 /// Builds the response that delivers the events, either as a body of the given content type or as WebSocket messages.
 async fn response(
     cx: &Context,
-    (content_type, messages): (HeaderValue, Messages),
+    Channel { content_type, messages, rejection }: Channel,
     events: ByteStream,
 ) -> Result<Response, Status> {
     if let Some(client) = WebSocketClient::of(cx).await? {
+        let events = Unsent::new(&cx.user.name, true).limit(events, Ok(rejection));
         return Ok(client.response(events, messages));
     }
+    let mut rejection = Ok(rejection);
     let mut response = Response::new(StatusCode::OK, content_type, ResponseBody::Stream(events));
     if cx.query.send_initial_events == Some(true)
         && features::enabled(Gate::WatchListCompression)
         && compression::is_accepted(&cx.headers)
     {
         compression::compress_stream(&mut response);
+        // No event can follow a lost part of a gzip stream.
+        rejection = Err(std::io::Error::other(TOO_MUCH_UNSENT));
+    }
+    if let ResponseBody::Stream(chunks) = response.body {
+        response.body = ResponseBody::Stream(Unsent::new(&cx.user.name, false).limit(chunks, rejection));
     }
     Ok(response)
 }

@@ -193,6 +193,8 @@ pub(super) struct WatchBody {
     form: WatchForm,
     first: bool,
     ended: bool,
+    /// A large event that follows the chunk which was returned last.
+    large: Option<Bytes>,
     bookmarks: bool,
     /// Whether the watch sends a bookmark event to mark the end of its initial events.
     marks_initial_events: bool,
@@ -219,6 +221,7 @@ impl WatchBody {
             form,
             first: true,
             ended: false,
+            large: None,
             bookmarks,
             marks_initial_events: marks_initial_events && bookmarks,
             deadline,
@@ -240,22 +243,23 @@ impl WatchBody {
         self.timer.as_mut().reset(at);
     }
 
-    /// Returns the events that are ready to send, up to the size of one chunk.
+    /// Returns the events that are ready to send, up to the size of one chunk. A large event is a chunk of its own, so that it stays shared.
     fn ready(&mut self) -> Option<Bytes> {
-        let mut single: Option<Bytes> = None;
+        let first = self.large.take().or_else(|| self.next_line())?;
         let mut joined = BytesMut::new();
-        while joined.len() < CHUNK_BYTES {
-            let Some(line) = self.next_line() else { break };
-            match (&single, joined.is_empty()) {
-                (None, true) => single = Some(line),
-                (Some(one), true) => {
-                    joined.extend_from_slice(one);
-                    joined.extend_from_slice(&line);
-                }
-                _ => joined.extend_from_slice(&line),
+        while first.len().max(joined.len()) < CHUNK_BYTES
+            && let Some(line) = self.next_line()
+        {
+            if line.len() >= CHUNK_BYTES {
+                self.large = Some(line);
+                break;
             }
+            if joined.is_empty() {
+                joined.extend_from_slice(&first);
+            }
+            joined.extend_from_slice(&line);
         }
-        if joined.is_empty() { single } else { Some(joined.freeze()) }
+        Some(if joined.is_empty() { first } else { joined.freeze() })
     }
 
     fn next_line(&mut self) -> Option<Bytes> {
