@@ -45,9 +45,11 @@ pub(crate) struct BootstrapObjects {
 }
 
 impl BootstrapObjects {
-    /// Makes one short attempt to write the objects. [`Self::ensure`] repeats and reports what fails.
-    pub async fn attempt_at_start(&self) {
-        let _ = tokio::time::timeout(START_TIMEOUT, self.attempt()).await;
+    /// Makes one short attempt to write the objects, and returns whether all are up to date. [`Self::ensure`] repeats and reports what
+    /// fails.
+    pub async fn attempt_at_start(&self) -> bool {
+        self.config.health.check(CHECK, FIX).pass();
+        tokio::time::timeout(START_TIMEOUT, self.attempt()).await.is_ok_and(|failures| failures.is_empty())
     }
 
     /// Returns once all objects are up to date. Until then, the health check names the writes that were rejected.

@@ -84,6 +84,7 @@ async fn keep_objects(admin: Client, backend: Arc<dyn Backend>, node_name: Strin
 async fn maintain(
     rotation: Rotation,
     reloads: watch::Receiver<u64>,
+    mut is_published: bool,
     backend: Arc<dyn Backend>,
     policies: Arc<NetworkPolicies>,
     stop: CancellationToken,
@@ -92,7 +93,10 @@ async fn maintain(
     network_policies::log_stored(reader.as_ref(), config.settings().network_policy);
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
-        check("ca-rotation").keep_running(stop.clone(), || { rotation::run(&rotation, reloads.clone()).boxed() }),
+        check("ca-rotation").keep_running(stop.clone(), || {
+            // A restarted task writes the objects again.
+            rotation::run(&rotation, reloads.clone(), std::mem::take(&mut is_published)).boxed()
+        }),
         check("security-reload").keep_running(stop.clone(), || config.security.maintain(&config.health).boxed()),
         check("network-policy-watch")
             .keep_running(stop.clone(), || { policies.run(backend.clone(), reader.clone()).boxed() }),
@@ -153,12 +157,12 @@ impl ControlPlane {
             config: config.clone(),
         };
         ensure_default_roles(&api).await?;
-        objects.attempt_at_start().await;
+        let reloads = pki.reloads();
+        let is_published = objects.attempt_at_start().await;
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
             api.serve_on(listener.clone(), pki.server_tls_config(config.min_tls)?);
         }
         let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.own_address), &url)?;
-        let reloads = pki.reloads();
         let options = watch::Sender::new(options(&config, &pki, &tls)?);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
         let leader = Leader {
@@ -177,8 +181,7 @@ impl ControlPlane {
         tasks.spawn_on(leader.run(shutdown.clone()), &threads.handle);
         tasks.spawn(threads.watch(&config.health, shutdown.clone()));
         let rotation = Rotation { objects, tls, options, service_ranges: ranges };
-        let stop = shutdown.clone();
-        tasks.spawn(maintain(rotation, reloads, api.backend(), policies, stop));
+        tasks.spawn(maintain(rotation, reloads, is_published, api.backend(), policies, shutdown.clone()));
         Ok(Self {
             api,
             listen,

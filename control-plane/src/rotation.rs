@@ -21,10 +21,8 @@ pub(crate) struct Rotation {
 }
 
 /// Updates the running control plane each time that the certificates are reloaded or the cluster settings change, until the future is
-/// dropped.
-pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
-    // What changed since the start read it, or what the start could not write, is taken over too.
-    let mut is_published = false;
+/// dropped. `is_published` says whether the bootstrap objects were written after `reloads` and the settings were subscribed to.
+pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>, mut is_published: bool) {
     let mut has_changed = false;
     let mut settings = rotation.objects.config.settings.clone();
     loop {
