@@ -21,6 +21,8 @@ const LABELS: [&str; 4] = ["", "1", "2", "30"];
 const WATCHES_LIMIT: usize = 8;
 /// The timeout for one watch event.
 const EVENT_LIMIT: Duration = Duration::from_secs(20);
+/// The type that the model gives a `MODIFIED` event whose object has a `deletionTimestamp`.
+const MARKED: &str = "MODIFIED with a deletionTimestamp";
 
 /// The random bytes that determine one step of the test, from any source of randomness.
 pub type Step = [u8; 6];
@@ -260,7 +262,7 @@ impl Model {
     async fn enter(&mut self, state: State) {
         let (_, before) = self.states.last().expect("the first state");
         for watch in &mut self.watches {
-            watch.expected.extend(events(&watch.part, before, &state));
+            watch.expected.extend(events(&self.subject, &watch.part, before, &state));
         }
         let list = self.list("b", "limit=1", FORMS[0].0).await;
         self.states.push((revision(&list), state));
@@ -398,7 +400,7 @@ impl Model {
             expected.extend(existing.map(|(space, name, n)| ("ADDED", space, name, n)));
         } else {
             for pair in self.states[past..].windows(2) {
-                expected.extend(events(&part, &pair[0].1, &pair[1].1));
+                expected.extend(events(&self.subject, &part, &pair[0].1, &pair[1].1));
             }
         }
         if way == 3 {
@@ -427,12 +429,7 @@ impl Model {
             let read = tokio::time::timeout(EVENT_LIMIT, watch.lines.read_line(&mut line)).await;
             let ended = !matches!(read, Ok(Ok(1..)));
             assert!(!ended, "{}: {sent:?}, then nothing", watch.url);
-            let event = event(&line);
-            // A pod on a node is marked as deleted before it is removed. The model has one step for both.
-            let is_mark = event.0 == "MODIFIED" && line.contains("\"deletionTimestamp\":\"");
-            if !is_mark {
-                sent.push(event);
-            }
+            sent.push(event(&line));
         }
         assert_eq!(sent, watch.expected, "{} {:?}", watch.url, watch.part);
     }
@@ -483,9 +480,9 @@ fn revision(list: &Value) -> u64 {
 }
 
 /// Returns the events that a watch of `part` must send when the state changes from `before` to `after`.
-fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
+fn events(subject: &Subject, part: &Part, before: &State, after: &State) -> Vec<Event> {
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-    let sent = keys.into_iter().filter_map(|key| {
+    let sent = keys.into_iter().flat_map(|key| {
         let shown = |state: &State| {
             let object = state.get(key)?;
             part.contains((&key.0, &key.1), object).then_some(object.number)
@@ -494,9 +491,12 @@ fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
             (None, Some(number)) => ("ADDED", number),
             (Some(old), Some(number)) if old != number => ("MODIFIED", number),
             (Some(number), None) => ("DELETED", number),
-            _ => return None,
+            _ => return Vec::new(),
         };
-        Some((kind, key.0.clone(), key.1.clone(), number))
+        let event = |kind| (kind, key.0.clone(), key.1.clone(), number);
+        // A pod on a node is marked as deleted before it is removed, even by force.
+        let is_marked = subject.field == "spec.nodeName" && !after.contains_key(key);
+        if is_marked { vec![event(MARKED), event(kind)] } else { vec![event(kind)] }
     });
     sent.collect()
 }
@@ -512,5 +512,6 @@ fn event(line: &str) -> Event {
     let kinds = ["ADDED", "MODIFIED", "DELETED", "BOOKMARK"];
     let kind = kinds.into_iter().find(|kind| event["type"] == *kind);
     let kind = kind.unwrap_or_else(|| panic!("an event that nobody expects: {line}"));
-    (kind, namespace, name, number)
+    let is_marked = kind == "MODIFIED" && object["metadata"]["deletionTimestamp"].is_string();
+    (if is_marked { MARKED } else { kind }, namespace, name, number)
 }
