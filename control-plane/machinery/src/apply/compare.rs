@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::field_set::{Entry, FieldSet};
 use super::path::PathElement;
-use super::shape::{Shape, TypeRef};
+use super::shape::{Shape, TypeRef, shape_beside};
 use crate::lookup::{member, same};
 use crate::status::{MAX_SHOWN_BYTES, shown};
 
@@ -110,21 +110,19 @@ fn compare_values(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) 
 /// Computes which fields were added, removed or modified at one position of an object and below it. `old` and `new` are the values at that
 /// position, and are known to differ.
 fn changed_field(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result<Diff, String> {
-    let mut found = Diff::default();
-    let Some(decisive) = new.or(old) else {
-        return Ok(found);
+    let shapes = [shape_beside(node, old, new), shape_beside(node, new, old)];
+    let has_children = !empty(old) || !empty(new);
+    // A value without a schema can change its shape. It is then modified, and the keys of a map come or go with it.
+    let below = if has_children && shapes.contains(&Shape::Map { atomic: false }) {
+        Some(entries(node, old, new)?)
+    } else if has_children && shapes.contains(&Shape::List { atomic: false }) {
+        Some(items(node, old, new)?)
+    } else {
+        None
     };
-    let shape = node.shape(decisive);
-    let same = old.is_none_or(|old| node.shape(old) == shape);
-    match shape {
-        Shape::List { atomic: false } if same && (!empty(old) || !empty(new)) => found = items(node, old, new)?,
-        Shape::Map { atomic: false } if same && (!empty(old) || !empty(new)) => found = entries(node, old, new)?,
-        _ => {
-            found.mark(old, new);
-            return Ok(found);
-        }
-    }
-    if old.is_none() || new.is_none() {
+    let is_leaf = below.is_none() || shapes[0] != shapes[1];
+    let mut found = below.unwrap_or_default();
+    if is_leaf || old.is_none() || new.is_none() {
         found.mark(old, new);
     }
     Ok(found)

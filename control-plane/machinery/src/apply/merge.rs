@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::field_set::FieldSet;
 use super::path::PathElement;
-use super::shape::{Shape, TypeRef};
+use super::shape::{Shape, TypeRef, shape_beside};
 use crate::lookup::member;
 
 /// Merges the configuration into the live object. No field is removed.
@@ -22,11 +22,11 @@ pub(super) fn merge(node: impl TypeRef, live: &Value, config: &Value) -> Result<
 }
 
 fn merge_values(node: impl TypeRef, live: Option<&Value>, config: Option<&Value>) -> Result<Option<Value>, String> {
-    let (Some(decisive), Some(other)) = (config.or(live), live.or(config)) else {
+    let Some(decisive) = config.or(live) else {
         return Ok(None);
     };
-    let shape = node.shape(decisive);
-    let same = node.shape(other) == shape;
+    let shape = shape_beside(node, config, live);
+    let same = shape_beside(node, live, config) == shape;
     match shape {
         Shape::List { atomic: false } if same => {
             let (live, config) = (list(live), list(config));

@@ -65,6 +65,11 @@ impl Shape {
     }
 }
 
+/// Returns the shape of `value` where it is compared or merged with `other`. An absent or null value takes the shape of the other one.
+pub(super) fn shape_beside(node: impl TypeRef, value: Option<&Value>, other: Option<&Value>) -> Shape {
+    node.shape(value.filter(|value| !value.is_null()).or(other).unwrap_or(&Value::Null))
+}
+
 /// A position within an object, with the schema type that server-side apply uses for the value at that position. The type is either one of
 /// the built-in schema or unknown.
 #[derive(Clone, Copy)]

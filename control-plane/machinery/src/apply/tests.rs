@@ -323,3 +323,17 @@ fn apply_error_messages_match_upstream() {
         scenario.apply("one", json!({"metadata": {"managedFields": []}}), false).expect_err("refused").to_string();
     assert_eq!(error, "metadata.managedFields must be nil");
 }
+
+#[test]
+fn keys_of_a_value_without_a_schema_are_owned_when_it_becomes_a_map_and_released_when_it_ceases_to_be_one() {
+    let values = |image: Value| json!({"data": {"image": image}});
+    let mut scenario = Scenario::new("apps", "v1", "ControllerRevision");
+    scenario.apply("installer", values(json!("web:1")), false).expect("created");
+    scenario.update("person", "", |object| object["data"]["image"] = json!({"tag": "2"}));
+    scenario.apply("tool", values(json!({"tag": "3"})), false).expect_err("the person owns the key");
+    scenario.apply("tool", values(Value::Null), false).expect("null changes no key");
+    assert_eq!(scenario.live.as_ref().expect("stored")["data"]["image"]["tag"], "2");
+    scenario.update("other", "", |object| object["data"]["image"] = json!("web:4"));
+    let managed = scenario.live.expect("stored")["metadata"]["managedFields"].to_string();
+    assert!(!managed.contains("f:tag"), "{managed}");
+}
