@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::manifests::{Manifests, Plugin};
+use super::webhooks::FailingWebhooks;
 use super::{event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction};
 
 const ENABLE: &str = "--enable-admission-plugins";
@@ -98,6 +99,7 @@ pub struct AdmissionOptions {
     /// The webhooks and policies that are defined in static manifest files instead of API objects, keyed by the name of the admission
     /// plugin that runs them.
     manifests: BTreeMap<&'static str, Manifests>,
+    pub(super) failing_webhooks: FailingWebhooks,
 }
 
 /// Formats the admission options as text, which masters compare to check that they have the same options. They do so even if they run
@@ -142,10 +144,10 @@ impl AdmissionOptions {
         (!self.manifests.is_empty()).then(|| hashes.collect())
     }
 
-    /// Reloads the static manifests when they change, and reports failures to `health`. Returns only if no manifests are configured.
+    /// Reloads the static manifests when they change, and reports their failures and those of webhooks to `health`. Never returns.
     pub async fn maintain(&self, health: &Health) {
         let all = Vec::from_iter(self.manifests.values().map(|one| one.maintain(health)));
-        join_all(all).await;
+        tokio::join!(join_all(all), self.failing_webhooks.report(health));
     }
 
     pub(super) fn manifests_of(&self, plugin: &Plugin) -> Option<Manifests> {

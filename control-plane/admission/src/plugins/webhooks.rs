@@ -8,6 +8,7 @@
 
 mod call;
 mod configuration;
+mod failing;
 mod mutating;
 mod review;
 mod validating;
@@ -25,6 +26,7 @@ use super::manifests::{MUTATING_WEBHOOKS, Plugin, VALIDATING_WEBHOOKS};
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces};
 use call::Dispatcher;
 use configuration::Configurations;
+pub(super) use failing::FailingWebhooks;
 
 /// The state that the mutating and the validating webhook plugin both need.
 struct Shared {
@@ -43,7 +45,7 @@ impl Shared {
             reader: reader.clone(),
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
-            dispatcher: Dispatcher::new(step),
+            dispatcher: Dispatcher::new(step, context.options.failing_webhooks.clone()),
             configurations: Configurations::new(reader, servers, kind, context.options.manifests_of(plugin)),
         }
     }

@@ -6,6 +6,7 @@ use api_machinery::{Status, go_quote, qualified_name_errors};
 use auth::Authorization;
 
 use super::configuration::Webhook;
+use super::failing::FailingWebhooks;
 use super::review::{self, Verdict};
 use crate::interfaces::Attributes;
 use crate::metrics::{self, WebhookCall};
@@ -35,11 +36,12 @@ impl Failure {
 pub(super) struct Dispatcher {
     /// The metric label for the admission phase: `admit` or `validating`.
     step: &'static str,
+    failing: FailingWebhooks,
 }
 
 impl Dispatcher {
-    pub fn new(step: &'static str) -> Self {
-        Self { step }
+    pub fn new(step: &'static str, failing: FailingWebhooks) -> Self {
+        Self { step, failing }
     }
 
     /// Runs a webhook call, records its metrics, and applies the webhook's `failurePolicy`. Returns `None` if the call failed but the
@@ -59,6 +61,9 @@ impl Dispatcher {
         let outcome = call.await;
         let took = started.elapsed();
         let call = WebhookCall { name: &webhook.name, step: self.step, operation: write.operation.as_str() };
+        if matches!(outcome, Ok(_) | Err(Failure::Denied(_))) {
+            *webhook.last_failure.lock() = None;
+        }
         match outcome {
             Ok(value) => {
                 metrics::called(call, took, 200, false);
@@ -91,6 +96,8 @@ impl Dispatcher {
                 if rejected {
                     metrics::rejected(call, "calling_webhook_error", code);
                     let why = format!("failed calling webhook {name}: {reason}");
+                    let cause = format!("the configuration {} rejects writes: {why}", webhook.configuration);
+                    self.failing.record(&webhook.last_failure, cause);
                     return Err(Status::internal_error(why));
                 }
                 metrics::failed_open(call);

@@ -12,6 +12,7 @@ use api_machinery::ObjectExt;
 use serde_json::Value;
 use validation::ExpressionCompiler;
 
+use super::failing::LastFailure;
 use super::review::ReviewVersion;
 use crate::interfaces::Attributes;
 use crate::plugins::expression::Conditions;
@@ -41,6 +42,7 @@ pub(super) struct Webhook {
     /// The first of the webhook's AdmissionReview versions that this server supports.
     pub review: Option<ReviewVersion>,
     pub server: Arc<WebhookServer>,
+    pub last_failure: Arc<LastFailure>,
 }
 
 /// All webhooks of one kind of configuration, in the order in which they are called.
@@ -120,6 +122,7 @@ impl Configurations {
             },
             review: versions.filter_map(Value::as_str).find_map(ReviewVersion::parse),
             server: self.servers.at(&webhook["clientConfig"]),
+            last_failure: Arc::default(),
         }
     }
 }
