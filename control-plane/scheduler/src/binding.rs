@@ -50,7 +50,7 @@ impl Shared {
     /// Runs the pre-bind tasks in order. `Err(None)` means that the pod is gone or this scheduler has lost leadership.
     async fn prepare(&self, pod: &PodInfo, tasks: Vec<(&'static str, Task)>) -> Result<(), Option<String>> {
         let end = self.term.child_token();
-        self.ends.lock().insert(pod.uid.clone(), end.clone());
+        self.handle.pre_binds.lock().insert(pod.uid.clone(), end.clone());
         let handle = self.handle_for(pod);
         let run = async {
             for (name, task) in tasks {
@@ -63,7 +63,9 @@ impl Shared {
         // The pod may have gone before its end could be noted.
         let done = if self.still_waits(pod) { end.run_until_cancelled(run).await } else { None };
         stopwatch.lap("PreBind", done == Some(Ok(())));
-        self.ends.lock().remove(&pod.uid);
+        if self.handle.pre_binds.lock().remove(&pod.uid).is_none() {
+            return Err(Some("preempted by DefaultPreemption".into()));
+        }
         done.map_or(Err(None), |done| done.map_err(Some))
     }
 

@@ -109,7 +109,7 @@ impl Shared {
     /// Cancels the pre-bind work that is in progress for the pod.
     fn give_up(&self, pod: &Pod) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        if let Some(end) = self.ends.lock().get(uid) {
+        if let Some(end) = self.handle.pre_binds.lock().get(uid) {
             end.cancel();
         }
     }

@@ -8,13 +8,15 @@
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use api_client::{Client, EventRecorder, Informers, ObjectKey};
 use api_machinery::Status;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use crate::args::Args;
 use crate::cache::Cluster;
@@ -149,6 +151,8 @@ pub struct Handle {
     pub client: Client,
     pub informers: Informers,
     pub recorder: EventRecorder,
+    /// The tokens that cancel the pre-bind tasks of each pod, by pod UID. A pod whose token a preemption has taken is not bound.
+    pub pre_binds: Arc<Mutex<HashMap<String, CancellationToken>>>,
 }
 
 /// Asynchronous work that a plugin requests. It runs outside the lock on the scheduler's state.

@@ -56,8 +56,6 @@ pub struct Shared {
     pub bindings: Arc<Semaphore>,
     /// Cancelled when this term of leadership ends.
     pub term: CancellationToken,
-    /// The tokens that cancel the pre-bind tasks of each pod, by pod UID.
-    pub ends: Mutex<HashMap<String, CancellationToken>>,
 }
 
 /// Runs the scheduler until `shutdown` is cancelled. It may be run again later in the same process, with the informers of that leadership
@@ -87,7 +85,8 @@ async fn run_loop(
     let recorder = EventRecorder::start(client.clone(), DEFAULT_NAME);
     let nodes = informers.get::<Node>();
     let pods = informers.get::<Pod>();
-    let handle = Handle { args: Arc::default(), client: client.clone(), informers, recorder };
+    let handle =
+        Handle { args: Arc::default(), client: client.clone(), informers, recorder, pre_binds: Arc::default() };
     for warning in &configuration.warnings {
         tracing::info!("scheduler configuration: {warning}");
     }
@@ -109,7 +108,6 @@ async fn run_loop(
         pods: pods.clone(),
         bindings: Arc::new(Semaphore::new(BINDINGS_LIMIT)),
         term: shutdown.clone(),
-        ends: Mutex::default(),
     });
     let _metrics = crate::metrics::register(&shared);
     let synced = EventHandlers::start(shared.clone());

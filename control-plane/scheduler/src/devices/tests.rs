@@ -146,6 +146,7 @@ impl World {
             args: Arc::default(),
             recorder: EventRecorder::start(client.clone(), "scheduler"),
             informers: Informers::new(api.clone()),
+            pre_binds: Arc::default(),
             client,
         };
         let mut world = Self { state: State::default(), api, handle, now: Instant::now() };

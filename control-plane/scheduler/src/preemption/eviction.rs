@@ -1,4 +1,5 @@
 //! Carries out a preemption: the victims get a condition and are then deleted, and lower-priority pods lose their nomination for the node.
+//! A victim that still waits for its volumes or devices only goes back into the queue.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,19 +20,19 @@ use crate::pod_info::{BY_PREEMPTION, PodInfo};
 /// deleted or the task is cancelled.
 struct Victim {
     pod: Arc<PodInfo>,
-    deleted: bool,
+    is_evicted: bool,
 }
 
 impl Victim {
     fn new(pod: Arc<PodInfo>) -> Self {
         pod.chosen_as_victim.store(true, Ordering::Relaxed);
-        Self { pod, deleted: false }
+        Self { pod, is_evicted: false }
     }
 }
 
 impl Drop for Victim {
     fn drop(&mut self) {
-        if !self.deleted {
+        if !self.is_evicted {
             self.pod.chosen_as_victim.store(false, Ordering::Relaxed);
         }
     }
@@ -58,6 +59,16 @@ pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
 
 async fn evict(mut victim: Victim, handle: &Handle, preemptor: &PodInfo, node: &str) -> Result<(), TaskError> {
     let pod = victim.pod.clone();
+    let record = |suffix: &str| {
+        let message = format!("Preempted by pod {} on node {node}{suffix}", preemptor.uid);
+        handle.recorder.record_about(pod.reference(), EventType::Normal, "Preempted", message);
+    };
+    if let Some(pre_bind) = handle.pre_binds.lock().remove(&pod.uid) {
+        pre_bind.cancel();
+        victim.is_evicted = true;
+        record(" (in kube-scheduler memory).");
+        return Ok(());
+    }
     let failed = |status| TaskError::Eviction { pod: pod.key.clone(), status: Box::new(status) };
     let (namespace, name) = (pod.key.namespace(), &pod.key.name);
     let scheduler = preemptor.spec().and_then(|s| s.scheduler_name.as_deref());
@@ -82,10 +93,8 @@ async fn evict(mut victim: Victim, handle: &Handle, preemptor: &PodInfo, node: &
         Err(status) if status.is_not_found() || status.is_conflict() => return Ok(()),
         response => response.map_err(failed)?,
     }
-    victim.deleted = true;
-    let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-    let recorder = &handle.recorder;
-    recorder.record_about(pod.reference(), EventType::Normal, "Preempted", message);
+    victim.is_evicted = true;
+    record("");
     Ok(())
 }
 
@@ -99,5 +108,33 @@ async fn withdraw(handle: &Handle, key: &ObjectKey) {
         && !status.is_not_found()
     {
         tracing::debug!(pod = %key, %status, "failed to clear the pod's nominated node");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::fake::Calls;
+    use api_client::{Client, EventRecorder, Informers, User};
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn victim_that_is_not_bound_yet_has_its_binding_cancelled_and_is_not_deleted() {
+        let calls = Arc::new(Calls::default());
+        let client = Client::new(calls.clone(), User::component("scheduler"));
+        let handle = Handle {
+            args: Arc::default(),
+            recorder: EventRecorder::start(client.clone(), "scheduler"),
+            informers: Informers::new(calls.clone()),
+            pre_binds: Arc::default(),
+            client,
+        };
+        let pod = Arc::new(PodInfo::new(Arc::default()));
+        let pre_bind = CancellationToken::new();
+        handle.pre_binds.lock().insert(pod.uid.clone(), pre_bind.clone());
+        evict(Victim::new(pod.clone()), &handle, &pod, "n").await.expect("evicted");
+        assert!(pre_bind.is_cancelled());
+        assert!(calls.take().is_empty());
     }
 }
