@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Change, EventType, Informer, ObjectKey, is_not_found};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
 use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
@@ -119,6 +120,7 @@ impl Controller for DaemonSetController {
         self.wake_when_available(key, &set, &pods, started);
         let reported = self.report(&set, &self.by_node(&set, &pods), &hash, acts).await;
         acted.and(reported)?;
+        self.merge_duplicates(&history, &current, &pods).await?;
         self.clean_up_history(&set, &history, &current, &pods).await
     }
 }
@@ -133,6 +135,26 @@ impl DaemonSetController {
             self.carry_out(key, set, plan, hash).await?;
         }
         Ok(())
+    }
+
+    /// Deletes the revisions that equal `current`, after it has given their pods the hash of `current`.
+    async fn merge_duplicates(
+        &self,
+        history: &[Arc<ControllerRevision>],
+        current: &ControllerRevision,
+        pods: &[Arc<Pod>],
+    ) -> Outcome {
+        let client = &self.context.client;
+        let is_duplicate =
+            |revision: &ControllerRevision| revision.name() != current.name() && revision.data == current.data;
+        for duplicate in history.iter().filter(|revision| is_duplicate(revision)) {
+            let hash = revision_hash(duplicate);
+            for pod in pods.iter().filter(|pod| pod.labels().get(REVISION_HASH).is_some_and(|label| label == hash)) {
+                let patch = Patch::Merge(json!({"metadata": {"labels": {REVISION_HASH: revision_hash(current)}}}));
+                client.send_patch::<Pod>(Some(pod.namespace()), pod.name(), "", &patch).await?;
+            }
+        }
+        truncate_history(client, history, 0, |revision| !is_duplicate(revision)).await
     }
 
     async fn current_revision(

@@ -100,3 +100,20 @@ async fn disruption_budget_status_reports_a_pod_owner_that_has_no_scale_subresou
     cluster.eventually("default", "w", says_why).await;
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn equal_revisions_of_a_daemon_set_are_merged_without_replacing_its_pod() {
+    let cluster = Cluster::start().await;
+    cluster.create_in::<DaemonSet>("default", workload(json!({}))).await;
+    running(&cluster, 1, "one").await;
+    let pod = names(&cluster.list::<Pod>("default").await).remove(0);
+    let first = cluster.list::<ControllerRevision>("default").await.remove(0);
+    let labels = json!({"app": "w", "controller-revision-hash": "twin"});
+    let metadata = json!({"name": "w-twin", "labels": labels, "ownerReferences": first.metadata.owner_references});
+    let twin = json!({"metadata": metadata, "data": first.data, "revision": 2});
+    cluster.create_in::<ControllerRevision>("default", twin).await;
+    cluster.eventually_list::<ControllerRevision>("default", |all| names(all) == ["w-twin"]).await;
+    let is_relabelled = |pod: &Pod| json!(pod.metadata.labels)["controller-revision-hash"] == "twin";
+    cluster.eventually("default", &pod, is_relabelled).await;
+    cluster.stop().await;
+}
