@@ -157,6 +157,7 @@ impl Core {
         let is_stream = is_stream(&info);
         let longest = self.settings.request_timeout;
         let deadline = (!is_stream).then(|| deadline::of(&query.timeout, longest));
+        let warning = user.warning.map(str::to_owned);
         let cx = Context {
             info,
             method: request.method,
@@ -186,6 +187,7 @@ impl Core {
             deadline::within(deadline, work).await?
         };
         response.headers.entry(http::header::CACHE_CONTROL).or_insert(NO_CACHE);
+        add_warnings(&mut response, warning.as_slice());
         Ok(response)
     }
 

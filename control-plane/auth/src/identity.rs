@@ -22,6 +22,8 @@ pub struct UserInfo {
     pub uid: String,
     pub groups: Vec<String>,
     pub extra: BTreeMap<String, Vec<String>>,
+    /// A warning for the client about the credentials that it used.
+    pub warning: Option<&'static str>,
 }
 
 impl UserInfo {

@@ -56,6 +56,7 @@ mod tests {
             uid: "7".into(),
             groups: vec!["a".into(), "b".into()],
             extra: [("example.com/scopes%".to_owned(), vec!["x".to_owned(), "y".to_owned()])].into(),
+            warning: None,
         };
         let mut headers = HeaderMap::new();
         set_headers(&mut headers, &user);

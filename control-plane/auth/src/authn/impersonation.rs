@@ -69,6 +69,7 @@ fn wanted_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
         uid: first("impersonate-uid"),
         groups: all("impersonate-group"),
         extra: peer::extra(headers, "impersonate-extra-"),
+        warning: None,
     };
     if wanted == UserInfo::default() {
         return Ok(None);

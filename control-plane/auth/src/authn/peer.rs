@@ -109,6 +109,7 @@ pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<UserInfo> {
         uid: all("x-remote-uid").into_iter().next().unwrap_or_default(),
         groups: all("x-remote-group"),
         extra: extra(headers, "x-remote-extra-"),
+        warning: None,
     };
     add_group(&mut user, AUTHENTICATED);
     Some(user)

@@ -66,6 +66,7 @@ impl TokenWebhook {
             uid: user.uid.unwrap_or_default(),
             groups: user.groups.unwrap_or_default(),
             extra: user.extra.into_iter().flatten().map(|(key, values)| (key, values.unwrap_or_default())).collect(),
+            warning: None,
         });
         match user.filter(|user| !user.name.is_empty()) {
             Some(user) => Ok((user, status.audiences.unwrap_or_default())),

@@ -24,6 +24,8 @@ use crate::identity::UserInfo;
 const ISSUER: &str = "kubernetes/serviceaccount";
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
+const AUTO_GENERATED: &str = "Use tokens from the TokenRequest API or manually created secret-based tokens instead of \
+                              auto-generated secret-based tokens.";
 
 #[derive(Serialize, Deserialize)]
 struct LegacyClaims {
@@ -136,7 +138,9 @@ impl ServiceAccountTokens {
             );
             return Err(TokenError::Invalidated);
         }
+        let is_generated = account["secrets"].as_array().into_iter().flatten().any(|one| one["name"] == claims.secret);
         Ok(UserInfo {
+            warning: is_generated.then_some(AUTO_GENERATED),
             name,
             uid: claims.uid.clone(),
             groups: service_account_groups(&claims.namespace).into(),
@@ -257,5 +261,17 @@ mod tests {
         }
         let days: Vec<_> = recorded.iter().map(|(_, body)| body["metadata"]["labels"][LAST_USED].as_str()).collect();
         assert_eq!(days, [Some("2026-06-01"), Some("2026-06-02")]);
+    }
+
+    #[tokio::test]
+    async fn only_a_token_whose_secret_is_listed_by_its_service_account_gets_a_warning() {
+        let (objects, tokens, token) = tokens();
+        for (listed, expected) in [("other", None), ("s", Some(AUTO_GENERATED))] {
+            let mut account = account("u");
+            account["secrets"] = json!([{"name": listed}]);
+            objects.put("", "serviceaccounts", account);
+            let (user, _) = tokens.authenticate(&token, &[], Timestamp::now()).expect("ours").expect("good");
+            assert_eq!(user.warning, expected);
+        }
     }
 }

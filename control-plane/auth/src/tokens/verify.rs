@@ -180,6 +180,7 @@ fn user(claims: &Claims) -> UserInfo {
         uid: bound.serviceaccount.uid.clone(),
         groups: service_account_groups(&bound.namespace).into(),
         extra,
+        warning: None,
     }
 }
 

@@ -78,6 +78,7 @@ fn named_user(object: &Value) -> UserInfo {
         uid: object.text(&["spec", "uid"]).into(),
         groups: groups.filter_map(|g| g.as_str().map(String::from)).collect(),
         extra: BTreeMap::deserialize(&object["spec"]["extra"]).unwrap_or_default(),
+        warning: None,
     }
 }
 

@@ -187,6 +187,7 @@ impl ClaimMapper {
             uid: optional(&self.uid, false)?.concat(),
             groups: optional(&self.groups, true)?,
             extra: self.extra(&claims)?,
+            warning: None,
         };
         let input = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
         self.user_rules.iter().try_for_each(|rule| rule.check(&input))?;
