@@ -11,6 +11,7 @@ use api_machinery::{
     dns_subdomain_errors, validate_meta_create,
 };
 use aws_lc_rs::digest::{SHA256, digest};
+use features::Features;
 use file_util::text_file;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
@@ -37,8 +38,8 @@ enum ManifestError {
 }
 
 /// Reads a static pod's manifest, and returns the pod with the name and the uid that it has on this node.
-pub fn read(path: &Path, node_name: &str) -> Result<Pod, Box<dyn Error + Send + Sync>> {
-    let (pod, warnings) = parse(&text_file::read(path)?, node_name)?;
+pub fn read(path: &Path, node_name: &str, features: Features) -> Result<Pod, Box<dyn Error + Send + Sync>> {
+    let (pod, warnings) = parse(&text_file::read(path)?, node_name, features)?;
     for warning in warnings {
         tracing::warn!(path = %path.display(), "static pod: {warning}");
     }
@@ -46,9 +47,9 @@ pub fn read(path: &Path, node_name: &str) -> Result<Pod, Box<dyn Error + Send + 
 }
 
 /// Parses a static pod's manifest. Returns the pod, and notes on the parts of the text that have no effect.
-fn parse(text: &str, node_name: &str) -> Result<(Value, Vec<String>), ManifestError> {
+fn parse(text: &str, node_name: &str, features: Features) -> Result<(Value, Vec<String>), ManifestError> {
     let (mut pod, repeated) = api_server::parse_yaml(text.as_bytes())?;
-    let schema = Schema::global();
+    let schema = Schema::of(features.version());
     let is_pod = (pod.api_version(), pod.kind()) == ("v1", "Pod");
     let id = schema.kind("", "v1", "Pod").filter(|_| is_pod);
     let id = id.ok_or(ManifestError::NoPod)?;
@@ -71,9 +72,9 @@ fn parse(text: &str, node_name: &str) -> Result<(Value, Vec<String>), ManifestEr
     pod.set(&["metadata", "uid"], hex::encode(&hash.as_ref()[..UID_BYTES]));
     pod.set(&["spec", "nodeName"], node_name);
     apply_defaults(schema, id, &mut pod);
-    let strategy = validation::strategy_for("", "Pod");
+    let strategy = validation::strategy_for("", "Pod", features);
     strategy.default(&mut pod);
-    validation::default_pod_level_resources(&mut pod);
+    validation::default_pod_level_resources(&mut pod, features);
     let mut errors = validate_meta_create(&pod, true, |name| dns_subdomain_errors(&name.checked()));
     strategy.validate_create(&pod, &mut errors);
     if !errors.is_empty() {
@@ -95,13 +96,13 @@ mod tests {
     const SPEC: &str = "spec:\n  containers: [{name: c, image: 'i:1'}]\n";
 
     fn uid(text: &str, node: &str) -> String {
-        parse(text, node).expect("a pod").0.uid().to_owned()
+        parse(text, node, Features::NEWEST).expect("a pod").0.uid().to_owned()
     }
 
     #[test]
     fn static_pod_gets_its_node_name_and_the_defaults() {
         let text = format!("---\n{HEAD}{SPEC}  hostNetwrk: true\n");
-        let (pod, warnings) = parse(&text, "n1").expect("a pod");
+        let (pod, warnings) = parse(&text, "n1", Features::NEWEST).expect("a pod");
         assert_eq!((pod.namespace(), pod.name()), ("default", "web-n1"));
         assert_eq!(pod["spec"]["nodeName"], "n1");
         assert_eq!(pod["spec"]["restartPolicy"], "Always");
@@ -137,7 +138,7 @@ mod tests {
             (with("imagePullSecrets: [{name: a}]"), "reference secrets"),
             (with("volumes: [{name: v, configMap: {name: a}}]"), "reference configmaps"),
         ] {
-            let error = parse(&text, "n1").expect_err(&text).to_string();
+            let error = parse(&text, "n1", Features::NEWEST).expect_err(&text).to_string();
             assert!(error.contains(expected) && !error.contains('\n'), "{error}");
         }
     }

@@ -4,7 +4,7 @@
 
 use api_client::{Client, DeleteOptions};
 use api_machinery::Status;
-use features::Gate;
+use features::{Features, Gate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
@@ -49,11 +49,11 @@ const GATED: [(Gate, Row); 1] = [(Gate::StorageVersionMigrator, ("storagemigrati
 
 /// Creates the missing APIServices of the built-in API groups, and deletes those of groups whose feature gate is off. A failed write is
 /// only logged, because only tools that list APIServices would notice.
-pub async fn ensure(client: Client) {
+pub async fn ensure(client: Client, features: Features) {
     let ensured = LOCAL.map(|row| ensure_one(&client, row));
     let mut responses = futures::future::join_all(ensured).await;
     for (gate, row) in GATED {
-        responses.push(if features::enabled(gate) {
+        responses.push(if features.enabled(gate) {
             ensure_one(&client, row).await
         } else {
             remove(&client, &format!("{}.{}", row.1, row.0)).await

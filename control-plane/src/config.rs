@@ -9,6 +9,7 @@ use admission::DefaultTolerations;
 use api_server::{AuditConfig, SecurityOptions};
 use cluster_settings::ClusterSettings;
 use controllers::{AutoscalingOptions, ControllerList, NodeLifecycleOptions};
+use features::Features;
 use health::Health;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -65,8 +66,9 @@ pub struct ControlPlaneConfig {
     pub node_lifecycle: NodeLifecycleOptions,
     /// The default tolerations, which say how long pods stay on a node that is lost.
     pub default_tolerations: DefaultTolerations,
-    /// The version that `/version` reports as `gitVersion`.
-    pub version: String,
+    /// The Kubernetes version and feature gates with which the control plane runs. Those in `settings` may change, but take effect only
+    /// at the next start.
+    pub features: Features,
     /// The cluster id of the store, which every restore and reset changes; 0 before the store is open.
     pub store_cluster_id: u64,
     /// The network isolation that keeps a restored copy of a cluster from calling the original's webhooks and pods.

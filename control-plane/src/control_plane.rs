@@ -14,6 +14,7 @@ use api_server::{
 };
 use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
+use features::Features;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use pki::{Pki, PkiConfig, PkiError, TokenKeys};
@@ -72,9 +73,15 @@ pub fn certificates(config: &ControlPlaneConfig) -> Result<Pki, ControlPlaneErro
 
 /// Maintains the built-in APIServices, the local storage objects, and the control-plane role label of this master's node. Returns only if
 /// nodes cannot be watched.
-async fn keep_objects(admin: Client, backend: Arc<dyn Backend>, node_name: String, has_local_storage: bool) {
+async fn keep_objects(
+    admin: Client,
+    backend: Arc<dyn Backend>,
+    node_name: String,
+    has_local_storage: bool,
+    features: Features,
+) {
     let others = async {
-        api_services::ensure(admin.clone()).await;
+        api_services::ensure(admin.clone(), features).await;
         own_node::keep_role(backend, admin.clone(), node_name).await;
     };
     tokio::join!(local_storage::keep(&admin, has_local_storage), others);
@@ -108,7 +115,7 @@ async fn maintain(
         check("local-path-class").keep_running(stop.clone(), || local_storage::serve_local_path(admin).boxed()),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();
-            keep_objects(admin.clone(), backend.clone(), name, config.local_storage).boxed()
+            keep_objects(admin.clone(), backend.clone(), name, config.local_storage, config.features).boxed()
         }),
     );
 }
@@ -300,8 +307,8 @@ async fn start_api(
             advertise_address,
             service_cidr: (service_cidr.addr(), service_cidr.prefix_len()),
             service_ranges,
-            version: config.version.clone(),
             commit: String::new(),
+            features: config.features,
         },
         audit: config.audit.clone(),
         documents: security.openid_documents().into(),
@@ -361,6 +368,7 @@ pub(crate) fn options(config: &ControlPlaneConfig, pki: &Pki, tls: &Path) -> Res
     let blocks =
         settings.cluster_cidrs.iter().map(|cidr| AddressBlock { address: cidr.addr(), prefix: cidr.prefix_len() });
     Ok(Options {
+        features: config.features,
         controllers: config.controllers.clone(),
         health: config.health.clone(),
         autoscaling: config.autoscaling.clone(),

@@ -54,7 +54,8 @@ fn cluster_configuration(config: &ControlPlaneConfig, server_url: &str) -> Strin
     let settings = config.settings();
     let endpoint = server_url.trim_start_matches("https://");
     // kubeadm compares this with its own version, and knows no other build of it than Kubernetes'.
-    let version = config.version.split('+').next().unwrap_or_default();
+    let version = config.features.version().git_version();
+    let version = version.split('+').next().unwrap_or_default();
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta4
 certificatesDir: /etc/kubernetes/pki

@@ -114,6 +114,7 @@ impl Leader {
                     configuration,
                     fence.clone(),
                     self.health.check("scheduler-progress", STALL_FIX),
+                    options.features,
                     stop,
                 )
                 .boxed()
@@ -138,7 +139,7 @@ impl Leader {
             }),
             self.task("resource-quota", term, || {
                 if chosen.runs("resourcequota-controller") {
-                    run_quota_controller(manager.clone(), self.reader.clone()).boxed()
+                    run_quota_controller(manager.clone(), self.reader.clone(), options.features).boxed()
                 } else {
                     std::future::pending().boxed()
                 }

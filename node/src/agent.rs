@@ -73,8 +73,6 @@ async fn run_once(mut config: AgentConfig, enrolled: Option<&Enrolled>, stop: Ca
         let mut joined = None;
         if let Some(enrolled) = enrolled {
             let settings = enrolled.settings().await?;
-            // The node of a master has the features of its process, which change when the master restarts.
-            features::set(settings.features());
             settings::apply(&settings, &mut config);
             joined = Some((enrolled, settings));
         }
@@ -161,7 +159,7 @@ impl Agent {
             runtime,
             devices: Arc::new(devices),
             runtime_features: runtime_features::SharedFeatures::default(),
-            recorder: Recorder::start(client.clone(), &config.node_name, node, &tasks),
+            recorder: Recorder::start(client.clone(), &config.node_name, node, &tasks, config.features),
             registrar: Arc::new(registrar),
             services: Arc::new(ServiceCache::empty()),
             host_ports: Arc::new(host_ports),

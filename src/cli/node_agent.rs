@@ -76,8 +76,9 @@ impl NodeArgs {
         config.proxy_metrics_address = Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
         config.second_address = machine::second_address;
         config.read_static_pod = crate::static_pods::read;
-        config.encode_pod = |pod| {
-            let object = api_machinery::ProtobufObject::encode(&serde_json::to_vec(pod)?)?;
+        config.encode_pod = |pod, features| {
+            let schema = api_machinery::Schema::of(features.version());
+            let object = api_machinery::ProtobufObject::encode(schema, &serde_json::to_vec(pod)?)?;
             Ok(object.message().to_vec())
         };
         config.cadvisor_port = self.cadvisor_port;

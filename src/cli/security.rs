@@ -15,6 +15,7 @@ use api_server::{AuditConfig, SecurityOptions};
 use auth::AuthorizationConfiguration;
 use clap::Args;
 use config_files::fingerprint;
+use features::Features;
 use webhook_client::Webhook;
 
 use super::ServerArgs;
@@ -48,33 +49,39 @@ pub struct AdmissionArgs {
 }
 
 impl AdmissionArgs {
-    pub fn load(&self) -> Result<AdmissionOptions> {
+    pub fn load(&self, features: Features) -> Result<AdmissionOptions> {
         Ok(AdmissionOptions::load(
             &self.enable_admission_plugins,
             &self.disable_admission_plugins,
             self.admission_control_config_file.as_deref(),
+            features,
         )?)
     }
 }
 
 impl SecurityArgs {
-    fn load(&self, of_modes: authorization::OfModes, fingerprints: &mut Fingerprints) -> Result<SecurityOptions> {
+    fn load(
+        &self,
+        of_modes: authorization::OfModes,
+        features: Features,
+        fingerprints: &mut Fingerprints,
+    ) -> Result<SecurityOptions> {
         let service_accounts = self.service_accounts.load()?;
         Ok(SecurityOptions {
-            authentication: self.authentication.load(&service_accounts.issuers, fingerprints)?,
-            authorization: self.authorization.load(of_modes, fingerprints)?,
+            authentication: self.authentication.load(&service_accounts.issuers, features, fingerprints)?,
+            authorization: self.authorization.load(of_modes, features, fingerprints)?,
             service_accounts,
-            admission: self.admission.load()?,
+            admission: self.admission.load(features)?,
         })
     }
 
     /// Loads the security options for envtest as kube-apiserver does: any authorizers are allowed, and NodeRestriction is opt-in.
-    pub fn for_envtest(&self) -> Result<SecurityOptions> {
+    pub fn for_envtest(&self, features: Features) -> Result<SecurityOptions> {
         let (mut args, plugin) = (self.clone(), "NodeRestriction".to_owned());
         if !args.admission.enable_admission_plugins.contains(&plugin) {
             args.admission.disable_admission_plugins.push(plugin);
         }
-        args.load(AuthorizationConfiguration::of_test_flags, &mut Fingerprints::default())
+        args.load(AuthorizationConfiguration::of_test_flags, features, &mut Fingerprints::default())
     }
 }
 
@@ -104,9 +111,9 @@ pub struct Security {
 
 impl Security {
     /// Loads and validates the security and audit settings and their files, without opening a connection.
-    pub fn load(server: &ServerArgs) -> Result<Self> {
+    pub fn load(server: &ServerArgs, features: Features) -> Result<Self> {
         let mut at_start = Fingerprints::default();
-        let options = server.security.load(AuthorizationConfiguration::of_flags, &mut at_start)?;
+        let options = server.security.load(AuthorizationConfiguration::of_flags, features, &mut at_start)?;
         let audit = server.audit.config(&server.data_dir.join("server"))?;
         let policy = audit.as_ref().and_then(|audit| audit.policy_file.as_deref());
         let policy = policy.map(config_files::read).transpose().context("--audit-policy-file")?;

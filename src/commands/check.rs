@@ -4,6 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use admin::errors::describe;
+use features::Features;
 use installer::check::{Listener, Options};
 use node::PreflightFailure;
 
@@ -116,7 +117,9 @@ fn security(role: &Role) -> Vec<PreflightFailure> {
             ));
         }
     }
-    match super::server::load_configuration(&args) {
+    // The files may use a gated feature. Invalid settings are reported elsewhere.
+    let features = args.expected_settings().map_or(Features::NEWEST, |settings| settings.features());
+    match super::server::load_configuration(&args, features) {
         Ok((security, _)) => found.extend(security.warnings.into_iter().map(warning)),
         Err(error) => found.push(failure(error)),
     }

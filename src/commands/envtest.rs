@@ -42,7 +42,7 @@ pub async fn run_api_server(args: ApiServerArgs) -> Result<()> {
     process::raise_file_limit();
     allocator::trim_periodically();
     let settings = settings(&args)?;
-    features::set(settings.features());
+
     let options = options(&args, &settings)?;
     let data_dir = DataDir::of(&args.etcd_servers).await.context("--etcd-servers")?;
     let state = match &data_dir {
@@ -102,7 +102,7 @@ fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> 
         is_isolated: false,
         local_storage: false,
         controllers: args.controllers.clone(),
-        security: args.security.for_envtest()?,
+        security: args.security.for_envtest(settings.features())?,
         audit: args.audit.config(cert_dir)?,
         inflight: args.inflight.limits(),
         default_tolerations: args.node_loss.default_tolerations(),

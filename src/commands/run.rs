@@ -9,7 +9,7 @@ use admin::token;
 use anyhow::{Context, Result, anyhow, ensure};
 use api_server::{InflightLimits, SecurityOptions};
 use cluster_settings::{ClusterSettings, Values};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use file_util::atomic_file;
 use machine::health_socket;
 use masters::join_token::Role;
@@ -75,8 +75,8 @@ async fn start(
         args.from.is_none() || features.version() >= saved,
         "--kubernetes-version: the objects of --from are of Kubernetes {saved}, and a lower version may lack some of them"
     );
-    features::set(features);
-    let mut options = options(args, &state)?;
+
+    let mut options = options(args, &state, features)?;
     if args.node {
         let (created, listener) = create_node(args, options.listeners[0].local_addr()?.port()).await?;
         *node = Some(created);
@@ -116,7 +116,7 @@ fn first_state(args: &RunArgs) -> Result<State> {
     Ok(state)
 }
 
-fn options(args: &RunArgs, state: &State) -> Result<Options> {
+fn options(args: &RunArgs, state: &State, features: Features) -> Result<Options> {
     Ok(Options {
         listeners: vec![TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot listen on 127.0.0.1")?],
         advertise_address: Ipv4Addr::LOCALHOST.into(),
@@ -124,7 +124,7 @@ fn options(args: &RunArgs, state: &State) -> Result<Options> {
         is_isolated: args.from.is_some(),
         local_storage: args.node || state.has_local_storage(),
         controllers: args.controllers.clone(),
-        security: SecurityOptions { admission: args.admission.load()?, ..SecurityOptions::default() },
+        security: SecurityOptions { admission: args.admission.load(features)?, ..SecurityOptions::default() },
         audit: None,
         inflight: InflightLimits::default(),
         default_tolerations: args.node_loss.default_tolerations(),

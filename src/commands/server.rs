@@ -21,6 +21,7 @@ use api_server::TASK_FIX;
 use cluster_settings::ClusterSettings;
 use control_plane::ControlPlane;
 use etcd_api::{Front, Options};
+use features::Features;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use health::Health;
@@ -39,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::ServerArgs;
 use crate::cli::security::Security;
 use crate::logging;
-use config::{adopt_features, control_plane_config, follower, leadership};
+use config::{control_plane_config, follower, leadership, security_for};
 use lifetime::Lifetime;
 
 /// The master's names and addresses, with the defaults detected for those that the flags do not set.
@@ -59,6 +60,7 @@ struct ResolvedConfig {
     node_health: Health,
     fenced: masters::Fenced,
     bucket: Option<backups::Bucket>,
+    /// The security settings as the newest Kubernetes version reads them.
     security: Security,
 }
 
@@ -94,11 +96,9 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         return masters::reset(&server).await;
     }
     args.expected_settings()?;
-    let (security, bucket) = load_configuration(&args).or_else(|_| {
-        // The cluster may have gained features while this master was down. `adopt_features` loads the files again once they are known.
-        features::set(features::Features::of(features::KubernetesVersion::NEWEST));
-        load_under_current_features(&args)
-    })?;
+    // The cluster's features are known only once the store is open, and `security_for` then checks the files against them. A file that
+    // even the newest version rejects fails the start at once.
+    let (security, bucket) = load_configuration(&args, Features::NEWEST)?;
     for warning in &security.warnings {
         tracing::warn!("{warning}");
     }
@@ -132,19 +132,11 @@ pub async fn run(args: ServerArgs) -> Result<()> {
 
 /// Validates the flags and reads the files that they name. `xebec check` calls this too, so that a configuration that passes the check also
 /// starts.
-pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
-    // The files may use a gated feature. Invalid settings are reported elsewhere.
-    if let Ok(settings) = args.expected_settings() {
-        features::set(settings.features());
-    }
-    load_under_current_features(args)
-}
-
-fn load_under_current_features(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
+pub(super) fn load_configuration(args: &ServerArgs, features: Features) -> Result<(Security, Option<backups::Bucket>)> {
     args.inflight.check()?;
     args.master_options().pre_shared_tokens()?;
     args.timers.fixed()?;
-    Ok((Security::load(args)?, args.snapshots.bucket()?))
+    Ok((Security::load(args, features)?, args.snapshots.bucket()?))
 }
 
 /// Validates the master's addresses for `xebec check`. A starting master makes the same checks once it knows its own address.
@@ -269,7 +261,7 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
     let settings = args.expected_settings()?;
     settings::check_address(&options, &settings, resolved.own_address)?;
     let expected = watch::channel(settings.clone()).1;
-    let config = control_plane_config(args, resolved, &resolved.security, &expected, 0);
+    let config = control_plane_config(args, resolved, &resolved.security, &expected, 0, settings.features());
     let pki = control_plane::certificates(&config)?;
     let tls = pki.store_tls()?;
     let store = masters::open(server, &member, &tls, bootstrap).await?;
@@ -305,16 +297,17 @@ async fn start(
     let versions = catch_up(args, resolved, &store, server, &pki).await?;
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
-    let security = adopt_features(args, resolved, record.settings.features())?;
+    let features = record.settings.features();
+    let security = security_for(args, resolved, features)?;
     data_dir::record_version(&args.data_dir, "server")?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());
     let schedule = args.snapshots.options(resolved.bucket.clone());
     let (snapshots, saving) = backups::schedule(schedule, &store, server, name, health).unzip();
-    let follower = follower(&store, resolved, &settings, &living);
+    let follower = follower(&store, resolved, &settings, &living, features);
     let cluster_id = store.status().cluster_id;
-    let mut config = control_plane_config(args, resolved, &security, &settings, cluster_id);
+    let mut config = control_plane_config(args, resolved, &security, &settings, cluster_id, features);
     config.local_storage &= !record.disable_local_storage;
     let extension = masters::Masters {
         living: living.clone(),
@@ -338,7 +331,7 @@ async fn start(
         follower.announce().await;
         masters::keep_bundle(&store, server).await?;
         watch_keys(&store, server, pki.clone(), health, lifetime);
-        own_node::start(args, resolved, &settings, &control_plane, &pki, node_shutdown.clone(), lifetime)
+        own_node::start(args, resolved, &settings, &control_plane, &pki, node_shutdown.clone(), lifetime, features)
     };
     let agent = match agent.await {
         Ok(agent) => agent,

@@ -7,6 +7,7 @@ use api_machinery::{Status, StrictError};
 use auth::Authorization;
 use dialer::Dialer;
 use dyn_async::dyn_async;
+use features::Features;
 use serde_json::Value;
 
 use crate::{AdmissionContext, GroupVersionKind, ObjectInterfaces, ResourceMapping, WebhookServers};
@@ -15,11 +16,11 @@ use crate::{AdmissionContext, GroupVersionKind, ObjectInterfaces, ResourceMappin
 pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
     AdmissionContext {
         reader: objects.clone(),
-        authorization: Authorization::new(objects.clone()),
+        authorization: Authorization::new(objects.clone(), Features::NEWEST),
         default_tolerations: Default::default(),
         options: Default::default(),
         interfaces: Arc::new(NoResources),
-        webhook_servers: Arc::new(WebhookServers::new(Arc::new(Dialer::new(objects.clone())))),
+        webhook_servers: Arc::new(WebhookServers::new(Arc::new(Dialer::new(objects.clone())), Features::NEWEST)),
     }
 }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dialer::{CaBundleError, Connector, Dialer, Location, ProxySettings, Trust, cause, client_tls};
+use features::Features;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use http::{Method, Request, Response, Uri};
 use http_body_util::Full;
@@ -40,6 +41,7 @@ const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
 struct ClientFactory {
     dialer: Arc<Dialer>,
     proxy: Arc<ProxySettings>,
+    features: Features,
 }
 
 /// The webhook servers in use, so that webhooks with the same `clientConfig` share connections.
@@ -58,13 +60,13 @@ pub struct WebhookServer {
 }
 
 impl WebhookServers {
-    pub fn new(dialer: Arc<Dialer>) -> Self {
-        Self::behind(ProxySettings::from_environment(), dialer)
+    pub fn new(dialer: Arc<Dialer>, features: Features) -> Self {
+        Self::behind(ProxySettings::from_environment(), dialer, features)
     }
 
-    fn behind(proxy: ProxySettings, dialer: Arc<Dialer>) -> Self {
+    fn behind(proxy: ProxySettings, dialer: Arc<Dialer>, features: Features) -> Self {
         let proxy = Arc::new(proxy);
-        Self { clients: ClientFactory { dialer, proxy }, servers: Mutex::default() }
+        Self { clients: ClientFactory { dialer, proxy, features }, servers: Mutex::default() }
     }
 
     /// Returns the server for a `clientConfig`. An invalid configuration causes an error only when the server is called.
@@ -97,7 +99,7 @@ impl ClientFactory {
         let mut tls = client_tls(Trust::Bundle(ca_bundle), None)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let connector = Connector::new(self.dialer.clone(), location, tls);
-        Ok(Pools::new(connector.proxied(&self.proxy)))
+        Ok(Pools::new(connector.proxied(&self.proxy), self.features))
     }
 }
 

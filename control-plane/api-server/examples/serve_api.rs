@@ -9,6 +9,7 @@ use api_machinery::Status;
 use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
 use auth::{Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo};
 use dyn_async::dyn_async;
+use features::Features;
 use http::HeaderMap;
 
 struct Everyone;
@@ -61,8 +62,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             advertise_address: SocketAddr::from(([192, 0, 2, 1], listen.port())),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
             service_ranges: Default::default(),
-            version: "v1.36.0+xebec".into(),
             commit: String::new(),
+            features: Features::NEWEST,
         },
         security: Box::new(|_| Security {
             authenticator: Arc::new(Everyone),

@@ -115,8 +115,9 @@ impl Core {
             .as_ref()
             .is_ok_and(|response| matches!(response.body, ResponseBody::List(_) | ResponseBody::Pieces(_)));
         let is_heavy = is_list && record.wants_response();
+        let features = self.settings.features;
         let conclude = async move {
-            record.conclude(&mut outcome, is_stream);
+            record.conclude(&mut outcome, is_stream, features);
             outcome
         };
         if is_heavy { self.heavy.run(conclude).await } else { conclude.await }
@@ -176,6 +177,7 @@ impl Core {
             upgrade: Mutex::new(request.upgrade),
             deadline: deadline.transpose()?,
             recorder: recorder.clone(),
+            features: self.settings.features,
         };
         let mut response = if is_stream {
             Box::pin(self.stream(cx, classified, request.body, request.connection)).await?
@@ -320,7 +322,7 @@ impl Core {
         let info = &cx.info;
         if let Ok(BodyFormat::Protobuf) = body_format(cx.content_type()) {
             let resource = self.registry.resource(&info.group, &info.version, &info.resource)?;
-            return protobuf::decode(body, &resource.api_version, &resource.kind.kind).ok();
+            return protobuf::decode(body, &resource.api_version, &resource.kind.kind, self.settings.features).ok();
         }
         let mut json = api_machinery::parse_json(body).ok().map(|parsed| parsed.value);
         if cx.lacks_spec()

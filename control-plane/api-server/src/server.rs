@@ -99,7 +99,8 @@ impl ApiServer {
         let drained = CancellationToken::new();
         let ends_with_it = drained.clone().drop_guard();
         let (connections, tasks) = (TaskTracker::new(), TaskTracker::new());
-        let table = KindTable::builtin();
+        let features = config.settings.features;
+        let table = KindTable::of(features);
         let caches = start_watch_cache(&store, &table, &config.health, &drained, &tasks).await?;
         let backend = Arc::new(Loopback::default());
         let (built_in, registry) = initial_registry(&table, &caches);
@@ -110,6 +111,7 @@ impl ApiServer {
             backend: backend.clone(),
             interfaces: backend.clone(),
             dialer: dialer.clone(),
+            features,
         });
         let aggregator = Aggregator::new(dialer.clone(), reader.clone(), registry.clone(), security.front_proxy);
         let core = Arc::new(Core {
@@ -135,7 +137,7 @@ impl ApiServer {
             encryption,
             kubelet_tls: config.kubelet_tls,
             aggregator: Arc::new(aggregator),
-            webhooks: WebhookServers::new(dialer.clone()),
+            webhooks: WebhookServers::new(dialer.clone(), features),
             dialer,
             stop: drained.child_token(),
             drained,
@@ -168,7 +170,7 @@ impl ApiServer {
     /// Fails if the store is unavailable.
     pub async fn ensure_default_roles(&self) -> Result<(), Status> {
         let client = Client::new(Arc::new(Loopback::for_bootstrap(self.core.clone())), User::api_server());
-        security::ensure_default_roles(&client, &*self.reader).await
+        security::ensure_default_roles(&client, &*self.reader, self.core.settings.features).await
     }
 
     #[cfg(test)]
@@ -328,7 +330,7 @@ fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
 /// Returns the built-in resources, and a registry that contains only them.
 fn initial_registry(table: &KindTable, caches: &Caches) -> (Vec<Arc<Resource>>, Arc<Registry>) {
     let built_in = snapshot::built_in(table, caches);
-    let snapshot = RegistrySnapshot::new(built_in.iter().cloned(), Crds::new());
+    let snapshot = RegistrySnapshot::new(built_in.iter().cloned(), Crds::new(), table.features());
     (built_in, Arc::new(Registry::new(snapshot)))
 }
 

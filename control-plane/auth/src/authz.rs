@@ -19,6 +19,7 @@ use api_client::ObjectReader;
 use api_machinery::{DeniedRequest, Status};
 use config_files::Reloadable;
 use dyn_async::dyn_async;
+use features::Features;
 use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -88,9 +89,9 @@ pub struct Authorization {
 }
 
 impl Authorization {
-    pub fn new(reader: Arc<dyn ObjectReader>) -> Self {
+    pub fn new(reader: Arc<dyn ObjectReader>, features: Features) -> Self {
         Self {
-            node: Arc::new(NodeAuthorizer::new(reader.clone())),
+            node: Arc::new(NodeAuthorizer::new(reader.clone(), features)),
             rbac: Rbac::new(reader),
             configuration: Reloadable::default(),
         }

@@ -4,6 +4,7 @@
 
 use cel::{Activation, Budget, Environment, EscapedJson, LIMIT_PER_OBJECT, Program, Schema, Type};
 use config_files::{ConfigError, require};
+use features::Features;
 use serde_json::Value;
 
 #[derive(Clone, Copy)]
@@ -74,9 +75,9 @@ pub(crate) struct Expression {
 impl Expression {
     /// Compiles the CEL expression `text`, which may use `variable`. `field` is the name of the configuration field that holds the
     /// expression, and is used in errors.
-    pub fn new(field: &str, text: &str, variable: Variable) -> Result<Self, ConfigError> {
+    pub fn new(field: &str, text: &str, variable: Variable, features: Features) -> Result<Self, ConfigError> {
         require(!text.trim().is_empty(), field, "required")?;
-        let environment = Environment::new().variable(variable.name(), variable.declared());
+        let environment = Environment::new(features.version()).variable(variable.name(), variable.declared());
         let checked = environment.check(text).map_err(|issues| ConfigError::field(field, issues))?;
         Ok(Self {
             text: text.to_owned(),
@@ -86,8 +87,8 @@ impl Expression {
         })
     }
 
-    pub fn condition(text: &str, variable: Variable) -> Result<Self, ConfigError> {
-        let expression = Self::new("expression", text, variable)?;
+    pub fn condition(text: &str, variable: Variable, features: Features) -> Result<Self, ConfigError> {
+        let expression = Self::new("expression", text, variable, features)?;
         require(expression.is_condition, "expression", "must evaluate to bool")?;
         Ok(expression)
     }
@@ -123,7 +124,7 @@ mod tests {
             (Variable::Claims, "claims.?a__dot__io.hasValue() && !has(claims.a__dash__io)"),
             (Variable::User, "user.extra.a__dot__io__slash__b == ['c']"),
         ] {
-            let rule = Expression::condition(text, variable).expect(text);
+            let rule = Expression::condition(text, variable, Features::NEWEST).expect(text);
             assert_eq!(rule.holds(&input), Ok(true), "{text}");
         }
     }

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use features::KubernetesVersion;
+
 use crate::environment::Environment;
 use crate::types::{LibraryType, Type};
 
@@ -84,8 +86,8 @@ fn namespace() -> Type<'static> {
 impl Environment<'_> {
     /// Returns the CEL environment for admission expressions. Objects have the type `dyn` in it, so their fields are resolved only when an
     /// expression runs.
-    pub fn admission(variables: AdmissionVariables) -> Environment<'static> {
-        let mut environment = Environment::new()
+    pub fn admission(variables: AdmissionVariables, version: KubernetesVersion) -> Environment<'static> {
+        let mut environment = Environment::new(version)
             .variable("object", Type::Dyn)
             .variable("oldObject", Type::Dyn)
             .variable("namespaceObject", namespace())

@@ -16,11 +16,13 @@ use crate::types::Type;
 mod literals;
 mod unify;
 
+use features::KubernetesVersion;
 use unify::{Unifier, is_as_general};
 
 /// A type-checked expression, with the type of each node.
 pub struct Checked<'s> {
     pub(crate) expression: Expression,
+    pub(crate) version: KubernetesVersion,
     root: Option<&'s dyn Schema>,
     types: Vec<Type<'s>>,
     /// The candidate overloads of each call, as indices into the function's list of overloads.
@@ -91,6 +93,7 @@ pub(crate) fn check<'s>(parsed: Parsed, environment: &Environment<'s>, source: &
     }
     Checked {
         expression,
+        version: environment.version(),
         root: environment.root(),
         types: checker.types,
         overloads: checker.overloads,
@@ -244,11 +247,10 @@ impl<'s> Checker<'_, 's, '_, '_> {
         if name == "_?_:_" {
             return self.conditional(id, &types);
         }
-        let with_patches = self.environment.has_patches();
         if let Some(called_on) = target {
             // `strings.quote(x)` is a function, not one of something called `strings`.
             if let Some(prefix) = dotted(called_on)
-                && let Some(found) = function(&format!("{prefix}.{name}"), with_patches)
+                && let Some(found) = self.environment.function(&format!("{prefix}.{name}"))
             {
                 found.name.clone_into(name);
                 *target = None;
@@ -256,7 +258,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             }
             types.insert(0, self.visit(called_on));
         }
-        match function(name, with_patches) {
+        match self.environment.function(name) {
             Some(found) => self.resolve(id, found, target.is_some(), &types),
             None => {
                 let name = name.clone();
@@ -498,7 +500,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         self.locals.push((bind.name.clone(), item));
         let key = self.visit(&mut bind.body);
         self.locals.pop();
-        let sort = function("@sortByAssociatedKeys", false).expect("the function is in the table");
+        let sort = function("@sortByAssociatedKeys").expect("the function is in the table");
         self.resolve(id, sort, true, &[target, Type::list(key)])
     }
 }

@@ -5,6 +5,8 @@
 //!
 //! Upstream: `vendor/github.com/google/cel-go/interpreter/runtimecost.go`.
 
+use features::KubernetesVersion;
+
 use crate::error::{Error, ErrorKind};
 
 /// The maximum number of steps in one evaluation. A step takes about 5 ns.
@@ -17,14 +19,21 @@ const STEPS_PER_VALUE: usize = 8;
 const MAX_TEXT: usize = 10 << 20;
 
 pub(crate) struct CostTracker {
+    /// The Kubernetes version whose rules the evaluation follows. It is here because every function gets the tracker.
+    pub(crate) version: KubernetesVersion,
     cost: u64,
     limit: u64,
     steps: u64,
 }
 
 impl CostTracker {
-    pub(crate) fn new(limit: u64) -> CostTracker {
-        CostTracker { cost: 0, limit, steps: 0 }
+    pub(crate) fn new(limit: u64, version: KubernetesVersion) -> CostTracker {
+        CostTracker { version, cost: 0, limit, steps: 0 }
+    }
+
+    /// Returns a tracker for converting a result to JSON, which has no cost limit and is the same in all versions.
+    pub(crate) fn for_result() -> CostTracker {
+        CostTracker::new(u64::MAX, KubernetesVersion::NEWEST)
     }
 
     pub(crate) fn steps(&self) -> u64 {

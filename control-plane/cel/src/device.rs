@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_machinery::Quantity;
+use features::KubernetesVersion;
 
 use crate::environment::Environment;
 use crate::error::Error;
@@ -23,7 +24,7 @@ const ENTRIES: i64 = 32;
 impl Environment<'_> {
     /// Returns the CEL environment for DRA device selectors. It declares the variable `device`, which has a driver, attributes and
     /// capacities. Attributes and capacities are looked up by domain and then by name. Expressions may use `cel.bind()`.
-    pub fn device() -> Environment<'static> {
+    pub fn device(version: KubernetesVersion) -> Environment<'static> {
         let by_name = |value| Type::map(Type::String, Type::map(Type::String, value));
         let fields = [
             ("driver", Type::String),
@@ -32,7 +33,7 @@ impl Environment<'_> {
             ("capacity", by_name(Type::Library(LibraryType::Quantity))),
         ];
         let fields = fields.map(|(name, kind)| (name.into(), kind));
-        Environment::new()
+        Environment::new(version)
             .variable("device", Type::object("kubernetes.DRADevice", fields))
             .with_sizes(&Part::Device)
             .with_bindings()
@@ -179,7 +180,7 @@ mod tests {
             ("'other' in device.attributes", false),
             ("device.allowMultipleAllocations || device.driver != 'd'", false),
         ] {
-            let environment = Environment::device();
+            let environment = Environment::device(KubernetesVersion::NEWEST);
             let checked = environment.check(expression).expect("is right");
             assert!(checked.cost().max < 1000, "{expression}: {:?}", checked.cost());
             let program = checked.program().expect("has a program");
@@ -191,9 +192,9 @@ mod tests {
 
     #[test]
     fn cel_bind_is_available_only_in_device_selectors() {
-        let issues = Environment::new().check("cel.bind(a, 1, a) == 1");
+        let issues = Environment::new(KubernetesVersion::NEWEST).check("cel.bind(a, 1, a) == 1");
         assert!(issues.is_err());
-        let issues = Environment::device().check("cel.bind(1, 1, 1) == 1").err();
+        let issues = Environment::device(KubernetesVersion::NEWEST).check("cel.bind(1, 1, 1) == 1").err();
         let text = issues.expect("is wrong").to_string();
         assert!(text.contains("cel.bind() variable names must be simple identifiers"), "{text}");
     }

@@ -4,15 +4,20 @@
 
 use std::sync::Arc;
 
+use features::KubernetesVersion;
+
 use crate::checker::{Checked, check};
+use crate::functions::{Function, function, is_declared};
 use crate::parser::parse;
 use crate::schema::Schema;
 use crate::source::{Issues, Source};
 use crate::types::Type;
 
-/// The variables of an expression, by name and type. The functions are those of the process's version of Kubernetes.
-#[derive(Clone, Default)]
+/// The variables of an expression, by name and type.
+#[derive(Clone)]
 pub struct Environment<'s> {
+    /// The Kubernetes version, which determines the functions and the cost estimates.
+    version: KubernetesVersion,
     variables: Vec<(Arc<str>, Type<'s>)>,
     /// The schema whose limits on the sizes of strings, lists and maps are used to estimate the cost of an expression.
     root: Option<&'s dyn Schema>,
@@ -21,17 +26,21 @@ pub struct Environment<'s> {
 }
 
 impl<'s> Environment<'s> {
-    pub fn new() -> Environment<'s> {
-        Environment::default()
+    pub fn new(version: KubernetesVersion) -> Environment<'s> {
+        Environment { version, variables: Vec::new(), root: None, patches: false, bindings: false }
     }
 
     /// Returns the environment of a validation rule, in which `self` and `oldSelf` have the type of `schema`, or `None` if the schema has
     /// no type. With `optional_old_self`, `oldSelf` is an optional. For the root of a resource, pass the schema as a
     /// [`Resource`](crate::Resource).
-    pub fn for_rule(schema: &'s dyn Schema, optional_old_self: bool) -> Option<Environment<'s>> {
+    pub fn for_rule(
+        schema: &'s dyn Schema,
+        optional_old_self: bool,
+        version: KubernetesVersion,
+    ) -> Option<Environment<'s>> {
         let own = Type::of(schema)?;
         let old = if optional_old_self { Type::optional(own.clone()) } else { own.clone() };
-        let environment = Environment { root: Some(schema), ..Environment::default() };
+        let environment = Environment { root: Some(schema), ..Environment::new(version) };
         Some(environment.variable("self", own).variable("oldSelf", old))
     }
 
@@ -84,8 +93,13 @@ impl<'s> Environment<'s> {
         self.root
     }
 
-    pub(crate) fn has_patches(&self) -> bool {
-        self.patches
+    pub(crate) fn version(&self) -> KubernetesVersion {
+        self.version
+    }
+
+    /// Looks up a function that expressions in this environment may call.
+    pub(crate) fn function(&self, name: &str) -> Option<&'static Function> {
+        function(name).filter(|_| is_declared(name, self.patches, self.version))
     }
 
     /// Returns the type that the message literal `name{…}` constructs.

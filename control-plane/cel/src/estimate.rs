@@ -115,7 +115,7 @@ impl<'c, 's> Estimator<'c, 's> {
     }
 
     fn size_at(&self, path: &Path) -> Option<Range> {
-        let most = largest(self.root?, path.split_first()?.1)?;
+        let most = largest(self.root?, path.split_first()?.1, self.checked.version)?;
         Some(Range { min: 0, max: most })
     }
 
@@ -350,7 +350,7 @@ impl<'c, 's> Estimator<'c, 's> {
                 ..NodeEstimate::default()
             };
         }
-        let Some(function) = function(name, true) else {
+        let Some(function) = function(name) else {
             return calls::conditional(&arguments);
         };
         let matched = self.checked.overloads_of(expression.id);

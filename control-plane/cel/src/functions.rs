@@ -92,14 +92,15 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
     .collect()
 });
 
-/// Looks up a function by name. The functions for building patches are found only if `with_patches` is set, and functions of later
-/// Kubernetes versions are not found.
-pub(crate) fn function(name: &str, with_patches: bool) -> Option<&'static Function> {
-    let found = FUNCTIONS.get(name)?;
-    let is_later =
-        |(later, since): &(&str, KubernetesVersion)| *later == name && features::current().version() < *since;
-    let is_hidden = !with_patches && FOR_PATCHES.contains(&name) || INTRODUCED.iter().any(is_later);
-    (!is_hidden).then_some(found)
+pub(crate) fn function(name: &str) -> Option<&'static Function> {
+    FUNCTIONS.get(name)
+}
+
+/// Returns whether expressions may call the function `name`. The functions for building patches need `with_patches`, and those that a
+/// Kubernetes version introduced need that `version` or a later one.
+pub(crate) fn is_declared(name: &str, with_patches: bool, version: KubernetesVersion) -> bool {
+    let is_later = INTRODUCED.iter().any(|(later, since)| *later == name && version < *since);
+    !is_later && (with_patches || !FOR_PATCHES.contains(&name))
 }
 
 /// Returns whether the function is a type conversion, whose result for constants is known before the program runs.

@@ -7,8 +7,9 @@
 //!
 //! ```
 //! use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, Type};
+//! use features::KubernetesVersion;
 //!
-//! let environment = Environment::new().variable("object", Type::Dyn);
+//! let environment = Environment::new(KubernetesVersion::NEWEST).variable("object", Type::Dyn);
 //! let checked = environment.check("object.spec.replicas <= 5")?;
 //! assert_eq!(checked.output().to_string(), "bool");
 //! let program = checked.program()?;

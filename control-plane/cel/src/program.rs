@@ -18,10 +18,12 @@ mod fold;
 mod plan;
 mod run;
 
+use features::KubernetesVersion;
 use plan::Patterns;
 
 /// An expression that can be evaluated. It does not change: share it in an `Arc`.
 pub struct Program {
+    version: KubernetesVersion,
     node: Node,
     pattern_steps: usize,
 }
@@ -117,7 +119,7 @@ impl Program {
             activation,
             locals: Vec::new(),
             base,
-            tracker: CostTracker::new(LIMIT_PER_EVALUATION),
+            tracker: CostTracker::new(LIMIT_PER_EVALUATION, self.version),
             budget,
         };
         let result = machine.run(&self.node);
@@ -130,12 +132,12 @@ impl Program {
 impl Checked<'_> {
     /// Compiles the expression into a program. Fails if a constant subexpression cannot be evaluated.
     pub fn program(&self) -> Result<Program, Error> {
-        plan::plan(&self.expression, Patterns::Unlimited)
+        plan::plan(&self.expression, self.version, Patterns::Unlimited)
     }
 
     /// Compiles a DRA device selector into a program. Tenants write these selectors and the scheduler runs them, so the total size of their
     /// regular expressions is limited more strictly than in other expressions.
     pub fn selector_program(&self) -> Result<Program, Error> {
-        plan::plan(&self.expression, Patterns::Limited)
+        plan::plan(&self.expression, self.version, Patterns::Limited)
     }
 }

@@ -4,6 +4,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/common/schemas.go`.
 
+use features::KubernetesVersion;
+
 /// One node of a structural schema.
 pub trait Schema: Send + Sync {
     /// Returns the value's type and the schemas of its contents.
@@ -172,21 +174,22 @@ enum Meta {
     /// The schema of a name in `metadata`: a string of at most this many characters.
     Name(i64),
     Metadata,
+    /// Metadata whose names have a maximum length.
+    BoundedMetadata,
 }
 
 impl Schema for Meta {
     fn shape(&self) -> Shape<'_> {
         match self {
             Meta::Text | Meta::Name(_) => Shape::String,
-            Meta::Metadata => Shape::Object,
+            Meta::Metadata | Meta::BoundedMetadata => Shape::Object,
         }
     }
 
     fn property(&self, name: &str) -> Option<&dyn Schema> {
-        let is_bounded = || features::current().version() >= features::KubernetesVersion::V1_37;
         match (self, name) {
-            (Meta::Metadata, "name") if is_bounded() => Some(&Meta::Name(253)),
-            (Meta::Metadata, "generateName") if is_bounded() => Some(&Meta::Name(252)),
+            (Meta::BoundedMetadata, "name") => Some(&Meta::Name(253)),
+            (Meta::BoundedMetadata, "generateName") => Some(&Meta::Name(252)),
             (Meta::Metadata, "name" | "generateName") => Some(&Meta::Text),
             _ => None,
         }
@@ -223,9 +226,23 @@ fn describes_resource(schema: &dyn Schema) -> bool {
 /// Returns the schema of the property `name` as CEL expressions see it. An embedded resource always has `kind`, `apiVersion` and
 /// `metadata`, even if its schema does not declare them.
 pub(crate) fn property<'s>(schema: &'s dyn Schema, name: &str) -> Option<&'s dyn Schema> {
+    property_with(schema, name, &Meta::Metadata)
+}
+
+/// Like [`property`], for cost estimates. Since Kubernetes 1.37 they assume a maximum length for the names in `metadata`.
+pub(crate) fn estimated_property<'s>(
+    schema: &'s dyn Schema,
+    name: &str,
+    version: KubernetesVersion,
+) -> Option<&'s dyn Schema> {
+    let metadata = if version >= KubernetesVersion::V1_37 { &Meta::BoundedMetadata } else { &Meta::Metadata };
+    property_with(schema, name, metadata)
+}
+
+fn property_with<'s>(schema: &'s dyn Schema, name: &str, metadata: &'static Meta) -> Option<&'s dyn Schema> {
     let always: &'static dyn Schema = match name {
         "kind" | "apiVersion" => &Meta::Text,
-        "metadata" => &Meta::Metadata,
+        "metadata" => metadata,
         _ => return schema.property(name),
     };
     if schema.is_embedded_resource() && !describes_resource(schema) {
@@ -259,15 +276,15 @@ pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use features::{Features, KubernetesVersion};
 
     use super::*;
 
     #[test]
     fn since_kubernetes_1_37_cost_estimates_assume_a_maximum_length_for_metadata_name() {
         for (version, is_bounded) in [(KubernetesVersion::V1_36, false), (KubernetesVersion::V1_37, true)] {
-            features::set(Features::of(version));
-            let name = Meta::Metadata.property("name").expect("metadata has a name");
+            let resource = Resource(&Meta::Text);
+            let metadata = estimated_property(&resource, "metadata", version).expect("a resource has metadata");
+            let name = metadata.property("name").expect("metadata has a name");
             assert_eq!(most_elements(name) == 4 * 253, is_bounded, "{version}");
         }
     }

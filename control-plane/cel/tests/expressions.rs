@@ -1,11 +1,12 @@
 //! Tests expressions against the table `tests/expressions.txt`. Each line has an expression and its result or, after `!`, its error.
 
 use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, Type};
+use features::KubernetesVersion;
 use serde_json::json;
 
 /// Evaluates a CEL expression, and returns the result as `expressions.txt` writes it: the value as text, or `!` followed by the error.
 fn outcome(expression: &str) -> String {
-    let environment = Environment::new().variable("object", Type::Dyn);
+    let environment = Environment::new(KubernetesVersion::NEWEST).variable("object", Type::Dyn);
     // Evaluated as others see it: by its text.
     let shown = format!("'%s'.format([{expression}])");
     let program = match environment.check(&shown) {
@@ -47,9 +48,9 @@ fn each_expression_in_expressions_txt_evaluates_to_its_expected_result() {
 
 #[test]
 fn includes_function_exists_from_kubernetes_1_37() {
-    let undeclared = outcome("[1].includes(1)");
+    let undeclared =
+        Environment::new(KubernetesVersion::V1_36).check("[1].includes(1)").err().expect("an issue").to_string();
     assert!(undeclared.contains("undeclared reference to 'includes'"), "{undeclared}");
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     for (expression, expected) in [
         ("[1, 2].includes(2)", "true"),
         ("[1, 2].includes('2')", "false"),

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, Type};
+use features::KubernetesVersion;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::json;
@@ -19,7 +20,7 @@ fn runner(cases: u32) -> TestRunner {
 /// Type-checks, estimates and evaluates arbitrary text as a CEL expression.
 fn run(text: &str) {
     let start = Instant::now();
-    let environment = Environment::new().variable("object", Type::Dyn).with_patches();
+    let environment = Environment::new(KubernetesVersion::NEWEST).variable("object", Type::Dyn).with_patches();
     if let Ok(checked) = environment.check(text) {
         let cost = checked.cost();
         assert!(cost.min <= cost.max || cost.max == u64::MAX, "{text}: {cost:?}");

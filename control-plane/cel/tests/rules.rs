@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, ListKind, Resource, Schema, Shape, Value};
+use features::KubernetesVersion;
 use serde_json::{Value as Json, json};
 
 /// A test schema that is backed by its OpenAPI JSON.
@@ -107,7 +108,7 @@ fn schema() -> Node {
 fn check(rule: &str, expected: &str) {
     let schema = schema();
     let root = Resource(&schema);
-    let environment = Environment::for_rule(&root, false).expect("an object has a type");
+    let environment = Environment::for_rule(&root, false, KubernetesVersion::NEWEST).expect("an object has a type");
     let found = match environment.check(rule) {
         Err(issues) => issues.to_string().lines().next().unwrap_or_default().to_owned(),
         Ok(checked) => {
@@ -154,7 +155,7 @@ fn cel_compile_errors_are_reported_with_their_line_and_column() {
 #[test]
 fn estimated_cost_of_a_cel_rule_depends_on_the_size_limits_in_the_schema() {
     let schema = schema();
-    let environment = Environment::for_rule(&schema, false).expect("an object has a type");
+    let environment = Environment::for_rule(&schema, false, KubernetesVersion::NEWEST).expect("an object has a type");
     let cost = |rule: &str| environment.check(rule).expect("a rule").cost().max;
     assert_eq!(cost("self.spec.min > 1"), 4);
     assert!(cost("self.spec.names.all(n, n.contains('a'))") < 1000);
@@ -164,7 +165,7 @@ fn estimated_cost_of_a_cel_rule_depends_on_the_size_limits_in_the_schema() {
 #[test]
 fn estimated_costs_of_cel_rules_match_upstream() {
     let schema = Node::new(serde_json::from_str(include_str!("costs.json")).expect("JSON"));
-    let environment = Environment::for_rule(&schema, false).expect("an object has a type");
+    let environment = Environment::for_rule(&schema, false, KubernetesVersion::NEWEST).expect("an object has a type");
     let rows = include_str!("costs.txt").lines();
     let mut wrong = Vec::new();
     for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
@@ -184,16 +185,15 @@ fn estimated_costs_of_cel_rules_match_upstream() {
 
 #[test]
 fn cel_cost_estimate_assumes_that_a_part_of_a_url_is_no_longer_than_the_url() {
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let schema = Node::new(json!({"type": "string", "maxLength": 100}));
-    let environment = Environment::for_rule(&schema, false).expect("a string has a type");
+    let environment = Environment::for_rule(&schema, false, KubernetesVersion::NEWEST).expect("a string has a type");
     let rule = environment.check("url(self).getHost().matches('^a+$')");
     assert!(rule.expect("a rule").cost().max < 1000);
 }
 
 #[test]
 fn object_built_by_a_cel_mutation_expression_converts_to_json() {
-    let environment = Environment::new().with_patches();
+    let environment = Environment::new(KubernetesVersion::NEWEST).with_patches();
     let checked = environment.check("Object{spec: Object.spec{replicas: 3, names: ['a']}}").expect("compiles");
     let program = checked.program().expect("a program");
     let activation = Activation::new();
@@ -205,7 +205,6 @@ fn object_built_by_a_cel_mutation_expression_converts_to_json() {
 
 #[test]
 fn cel_list_of_type_set_does_not_equal_a_list_of_the_same_length_with_a_duplicate_item() {
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     check("self.spec.names == ['a', 'a']", "Bool(false)");
     check("self.spec.names == ['b', 'a']", "Bool(true)");
 }

@@ -50,10 +50,11 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         waiting: Mutex::default(),
     });
     let later = resyncs.clone();
+    let features = context.options.features;
     scalers.on_change(move |change| match change {
         Change::Applied { old, new } => {
             let is_new_spec = old.as_ref().is_none_or(|old| old.generation() != new.generation());
-            if is_new_spec && features::enabled(Gate::HPAGeneration) {
+            if is_new_spec && features.enabled(Gate::HPAGeneration) {
                 later.queue.add(ObjectKey::of(new.as_ref()));
             } else {
                 later.next(ObjectKey::of(new.as_ref()));
@@ -119,12 +120,12 @@ impl Controller for Autoscaling {
             return Ok(());
         };
         if self.superseded.lock().get(key) == Some(&scaler.metadata.resource_version)
-            && !features::is_switched_off(Gate::StaleControllerConsistencyHPA)
+            && !self.context.options.features.is_switched_off(Gate::StaleControllerConsistencyHPA)
         {
             // The informer does not show the last status yet. Its arrival sets the next timer.
             return Ok(());
         }
-        let mut report = Report::new(scaler.clone(), self.context.now());
+        let mut report = Report::new(scaler.clone(), self.context.now(), self.context.options.features);
         let started = Instant::now();
         let scaled = self.scale(key, &scaler, &mut report).await;
         if let Err(why) = &scaled {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, User, is_not_found};
 use dyn_async::dyn_async;
+use features::Gate;
 use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -180,7 +181,7 @@ impl NodeLifecycle {
     /// heartbeat in the Node's status needs no such check, because the controller's write of the status `Unknown` would then fail with a
     /// conflict.
     async fn has_renewed(&self, node: &str) -> Outcome<bool> {
-        if features::is_switched_off(features::Gate::NodeControllerLeaseCircuitBreaker) {
+        if self.context.options.features.is_switched_off(Gate::NodeControllerLeaseCircuitBreaker) {
             return Ok(false);
         }
         // Upstream's role for this controller has no Leases: its informers list them as this user.

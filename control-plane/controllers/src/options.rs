@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use features::Features;
 use health::Health;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 
@@ -152,6 +153,8 @@ impl Default for NodeLifecycleOptions {
 /// Settings of all controllers. The defaults are those of kube-controller-manager.
 #[derive(Clone)]
 pub struct Options {
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
     /// The controllers that are enabled.
     pub controllers: ControllerList,
     /// Whether this is a test cluster. In a test cluster the node has the same address as its master, and may get a serving certificate for
@@ -193,6 +196,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
+            features: Features::NEWEST,
             controllers: ControllerList::default(),
             health: Health::default(),
             is_test_cluster: false,

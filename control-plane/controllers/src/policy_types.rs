@@ -13,6 +13,7 @@ use api_client::{Client, Informer, ObjectKey, Patch, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
 use dyn_async::dyn_async;
+use features::Features;
 use k8s_openapi::api::admissionregistration::v1::{NamedRuleWithOperations, ParamKind, ValidatingAdmissionPolicy};
 use serde_json::{Value, json};
 
@@ -33,12 +34,13 @@ type ServedKinds = HashMap<(String, String), Vec<(String, String)>>;
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let policies = context.informer::<ValidatingAdmissionPolicy>();
     enqueue_on_change(&policies, queue);
-    Arc::new(PolicyTypes { client: context.client.clone(), policies })
+    Arc::new(PolicyTypes { client: context.client.clone(), policies, features: context.options.features })
 }
 
 struct PolicyTypes {
     client: Client,
     policies: Informer<ValidatingAdmissionPolicy>,
+    features: Features,
 }
 
 #[dyn_async]
@@ -94,7 +96,8 @@ impl PolicyTypes {
         }
         // Many expressions and large types take a while.
         let spec = spec.clone();
-        let work = tokio::task::spawn_blocking(move || warnings(&spec, &types, params.as_ref()));
+        let features = self.features;
+        let work = tokio::task::spawn_blocking(move || warnings(&spec, &types, params.as_ref(), features));
         work.await.map_err(Status::internal_error)
     }
 

@@ -158,7 +158,7 @@ impl<K: Replicated> Controller for ReplicaController<K> {
         let now = self.context.now();
         let mut failure: Option<Error> = None;
         if may_manage {
-            let plan = plan(owner.replicas(), &active, || self.related_pods(owner), now);
+            let plan = plan(owner.replicas(), &active, || self.related_pods(owner), now, self.context.options.features);
             failure = self.carry_out(key, owner, plan).await.err();
         }
         let status = calculate_status(owner, &active, terminating, failure.as_ref(), now);

@@ -60,7 +60,8 @@ async fn run(
     // The parts report here. What they reported ends with the term.
     let parts = Health::default();
     let panics = Arc::new(Panics::new(parts.check("reconcile", FIX)));
-    let is_wanted = |row: &&Row| options.controllers.runs(row.name) && row.gate.is_none_or(features::enabled);
+    let is_wanted =
+        |row: &&Row| options.controllers.runs(row.name) && row.gate.is_none_or(|gate| options.features.enabled(gate));
     let wanted = || rows.iter().filter(is_wanted);
     for row in wanted() {
         let user =

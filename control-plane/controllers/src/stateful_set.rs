@@ -102,10 +102,11 @@ impl Controller for StatefulSetController {
         let history = revisions_of(client, &self.revisions, set, &selector).await?;
         let revisions = self.revisions(set, &history).await?;
         let now = self.context.now();
-        let actions = if set.is_deleting() { Vec::new() } else { plan::plan(set, &pods, &revisions, now)? };
+        let features = self.context.options.features;
+        let actions = if set.is_deleting() { Vec::new() } else { plan::plan(set, &pods, &revisions, now, features)? };
         let (mut failure, mut deleted) = (None, HashSet::new());
         for action in actions {
-            if failure.is_some() && !plan::follows_failed_creation(set, &action) {
+            if failure.is_some() && !plan::follows_failed_creation(set, &action, features) {
                 continue;
             }
             if let Err(error) = self.carry_out(set, &revisions, &action).await {
@@ -122,7 +123,7 @@ impl Controller for StatefulSetController {
         if let Some(wait) = next_availability(&pods, plan::min_ready_seconds(set), now) {
             self.queue.add_after(key.clone(), wait);
         }
-        let status = plan::status(set, &pods, &deleted, &revisions, now);
+        let status = plan::status(set, &pods, &deleted, &revisions, now, features);
         self.report(key, set, status).await?;
         self.clean_up_history(set, &history, &pods, &revisions).await?;
         failure.map_or(Ok(()), Err)

@@ -40,12 +40,6 @@ pub(crate) use pods::*;
 pub(crate) use routing::{Selectors, index_orphans, orphans, owned_and_orphans, resolve, route_dependents, route_pods};
 pub(crate) use scaled::scaled_value;
 
-/// Returns whether the cluster's Kubernetes version is `version` or later. It selects behaviour that upstream changed in `version` without
-/// a feature gate.
-pub(crate) fn since(version: features::KubernetesVersion) -> bool {
-    features::current().version() >= version
-}
-
 /// Returns `None` for zero, because upstream's encoding omits zero counts from a status.
 pub(crate) fn nonzero(count: i32) -> Option<i32> {
     Some(count).filter(|count| *count != 0)

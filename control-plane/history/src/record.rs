@@ -201,6 +201,7 @@ mod tests {
     use api_machinery::KindTable;
     use api_server::Origin;
     use auth::{RequestInfo, UserInfo};
+    use features::Features;
 
     use super::*;
 
@@ -241,7 +242,7 @@ mod tests {
         (MANIFEST, "patch", "configmaps", PLAIN, EDITED, Some(Action::Update)),
         (MANIFEST, "update", "secrets", PLAIN, EDITED, None),
     ];
-        let kinds = KindTable::builtin();
+        let kinds = KindTable::of(Features::NEWEST);
         for ((name, is_remote), verb, path, before, after, expected) in cases {
             let (resource, subresource) = path.split_once('/').unwrap_or((path, ""));
             let write = Write {

@@ -138,6 +138,7 @@ async fn require_known(caller: &mut Caller<'_>, one: &Type) -> Result<(), Status
 #[cfg(test)]
 mod tests {
     use api_machinery::{KindTable, Timestamp};
+    use features::Features;
 
     use super::*;
     use crate::api::Change;
@@ -145,7 +146,7 @@ mod tests {
     /// Builds a `Selection` for tests, which selects the journal's changes to `objects` in `namespace`. Each object is given as `TYPE` or
     /// `TYPE/NAME`. The current UID of the namespace is set to the placeholder `"now"`.
     fn selection(namespace: &'static str, objects: &[&str]) -> Selection<'static> {
-        let table = KindTable::builtin();
+        let table = KindTable::of(Features::NEWEST);
         let kinds = ["secrets", "namespaces", "nodes"].map(|plural| table.resource("", "v1", plural).unwrap().clone());
         let objects = Vec::from_iter(objects.iter().map(|text| ObjectFilter::parse(text)));
         let types = Vec::from_iter(objects.iter().map(|object| vec![Type::resolve(&object.types, &kinds)]));

@@ -66,12 +66,13 @@ impl Type {
 #[cfg(test)]
 mod tests {
     use api_machinery::KindTable;
+    use features::Features;
 
     use super::*;
 
     #[test]
     fn type_name_resolves_to_the_same_kinds_as_in_kubectl() {
-        let table = KindTable::builtin();
+        let table = KindTable::of(Features::NEWEST);
         let kinds = [("", "services"), ("", "configmaps"), ("apps", "deployments"), ("networking.k8s.io", "ingresses")]
             .map(|(group, plural)| table.resource(group, "v1", plural).unwrap().clone());
         for (word, expected) in [

@@ -150,7 +150,7 @@ impl<'a> Undo<'a> {
         let current = self.objects.get(&target.entry).await?;
         let kind = self.objects.kind(&target.entry);
         let lacking = |object: &Value| match &kind {
-            Some(kind) => unavailable(kind, object, features::current()),
+            Some(kind) => unavailable(kind, object, self.caller.request.features),
             None => Vec::new(),
         };
         // The API keeps the fields of a disabled feature in an object that already has them.
@@ -164,7 +164,7 @@ impl<'a> Undo<'a> {
         let decision = self.guard(decision, target, current.as_ref());
         let mut lost = lacking(&decision.body);
         lost.retain(|path| decision.effect == Effect::Restore || !kept.contains(path));
-        let decision = decision.losing(&lost, self.caller.query.overwrite);
+        let decision = decision.losing(&lost, self.caller.query.overwrite, self.caller.request.features);
         Ok(decision.authorized(self.caller, &target.entry).await)
     }
 

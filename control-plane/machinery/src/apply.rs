@@ -62,15 +62,29 @@ pub trait ObjectType: Copy {
     fn empty(self) -> Value;
 }
 
-impl ObjectType for TypeId {
+/// A built-in type as one version of Kubernetes defines it.
+#[derive(Clone, Copy)]
+pub struct BuiltInType {
+    pub schema: &'static Schema,
+    pub id: TypeId,
+}
+
+impl BuiltInType {
+    /// Returns the type of a group (empty for core), version and kind, or `None` if `schema` has none.
+    pub fn of(schema: &'static Schema, group: &str, version: &str, kind: &str) -> Option<Self> {
+        Some(Self { schema, id: schema.kind(group, version, kind)? })
+    }
+}
+
+impl ObjectType for BuiltInType {
     type TypeRef = Node;
 
     fn root(self) -> Node {
-        Node::new(self)
+        Node::new(self.schema, self.id)
     }
 
     fn complete(self, object: &mut Value) -> bool {
-        decode(Schema::global(), self, object, Form::Complete).is_ok()
+        decode(self.schema, self.id, object, Form::Complete).is_ok()
     }
 
     fn empty(self) -> Value {

@@ -18,7 +18,7 @@ mod server;
 mod storage;
 mod workload;
 
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::table::Column;
@@ -126,12 +126,16 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
 ];
 
 /// Returns the table columns of a kind, or the default columns if it has none of its own.
-pub(crate) fn find(group: &str, kind: &str) -> &'static ColumnSet {
-    if (group, kind) == ("apiextensions.k8s.io", "CustomResourceDefinition")
-        && crate::versions::since(KubernetesVersion::V1_37)
+pub(crate) fn find(group: &str, kind: &str, features: Features) -> &'static ColumnSet {
+    if (group, kind) == ("apiextensions.k8s.io", "CustomResourceDefinition") && features.since(KubernetesVersion::V1_37)
     {
         return &server::CUSTOM_RESOURCE_DEFINITION;
     }
+    in_all_versions(group, kind)
+}
+
+/// Like [`find`], for a kind whose columns do not depend on the Kubernetes version.
+pub(crate) fn in_all_versions(group: &str, kind: &str) -> &'static ColumnSet {
     TABLE.iter().find(|(g, k, _)| *g == group && *k == kind).map_or(&DEFAULT, |(_, _, set)| set)
 }
 

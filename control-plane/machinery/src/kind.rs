@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn storage_keys_are_the_same_as_in_upstream_kubernetes() {
-        let table = KindTable::builtin();
+        let table = KindTable::of(Features::NEWEST);
         for (group, kind, namespace, name, expected) in [
             ("", "Pod", "default", "web", "/registry/pods/default/web"),
             ("", "Service", "default", "web", "/registry/services/specs/default/web"),
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn unsupported_field_selectors_are_rejected_with_the_same_messages_as_upstream() {
-        let table = KindTable::builtin();
+        let table = KindTable::of(Features::NEWEST);
         let rejection = |group, kind, label| {
             table.kind(group, kind).expect(kind).selectable_field(label).map(|_| ()).expect_err("unsupported")
         };

@@ -1,8 +1,8 @@
 //! api-machinery: the building blocks of the Kubernetes API, as pure data and functions.
 //!
 //! It has kinds, discovery, errors, selectors, quantities, names, tables and schemas. Nothing here does I/O or reads a clock, and only
-//! [`new_uid`] draws a random number: every other changing input is passed in, except the process's features, which select the
-//! version of the built-in tables. It must not depend on the store, HTTP libraries or its callers.
+//! [`new_uid`] draws a random number: every other changing input is passed in. It must not depend on the store, HTTP libraries or its
+//! callers.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery`.
 
@@ -34,9 +34,9 @@ mod uid;
 pub mod versions;
 
 pub use apply::{
-    ApplyError, Conflict, FieldManager, FieldSet, Node, ObjectType, OtherVersion, PathElement, Scalar, ScaleHandler,
-    Shape, TypeRef, Versions, apply, keyed_element, managed_fields_after_create, managed_fields_after_update,
-    merge_configuration, reset_fields, set_element, update_managed_fields,
+    ApplyError, BuiltInType, Conflict, FieldManager, FieldSet, Node, ObjectType, OtherVersion, PathElement, Scalar,
+    ScaleHandler, Shape, TypeRef, Versions, apply, keyed_element, managed_fields_after_create,
+    managed_fields_after_update, merge_configuration, reset_fields, set_element, update_managed_fields,
 };
 pub use columns::ColumnSet;
 pub use component_helpers::{
@@ -91,7 +91,8 @@ pub use status::{
 };
 pub use strategic_merge::{StrategicMergeError, go_value, strategic_merge};
 pub use table::{
-    Column, IncludeObject, ListMeta, META_V1, Table, TableRow, columns_of, partial_object_metadata, scale_columns,
+    Column, IncludeObject, ListMeta, META_V1, Table, TableRow, columns_of, partial_object_metadata, pod_columns,
+    scale_columns,
 };
 pub use time::{SignedDuration, Timestamp, format_micro_time, format_time, human_duration, human_seconds};
 pub use uid::new_uid;

@@ -55,7 +55,7 @@ pub fn write_openapi_v3(table: &KindTable, path: &str, out: &mut dyn Write) -> i
     if !document_paths(table).iter().any(|known| known == path) {
         return Ok(false);
     }
-    let schema = Schema::global();
+    let schema = Schema::of(table.features().version());
     let parts: Vec<&str> = path.split('/').collect();
     let paths = match parts[..] {
         ["api", version] => version_paths(table, "", version),
@@ -116,7 +116,7 @@ fn version_paths(table: &KindTable, group: &str, version: &str) -> Vec<(String, 
     let group_version = GroupVersion { group, version };
     let mut paths = vec![operations::resources(group_version)];
     for kind in table.in_version(group, version) {
-        paths.extend(operations::kind_paths(kind, group_version));
+        paths.extend(operations::kind_paths(kind, group_version, table.features()));
     }
     paths.sort_by(|(a, _), (b, _)| a.cmp(b));
     paths
@@ -172,7 +172,7 @@ fn hash(table: &KindTable, path: &str) -> String {
         }
     };
     feed(env!("CARGO_PKG_VERSION").as_bytes());
-    feed(&features::current().version().minor().to_le_bytes());
+    feed(&table.features().version().minor().to_le_bytes());
     feed(&Schema::fingerprint().to_le_bytes());
     feed(&descriptions::fingerprint().to_le_bytes());
     feed(enums::TABLE.as_bytes());

@@ -26,7 +26,8 @@ static POD: LazyLock<[(Referent, References); 5]> = LazyLock::new(|| {
 static VOLUME_SECRETS: LazyLock<References> = LazyLock::new(|| fields_of("PersistentVolume", Referent::Secret));
 
 fn fields_of(kind: &str, referent: Referent) -> References {
-    let schema = Schema::global();
+    // These fields are the same in all versions, which a test checks.
+    let schema = Schema::newest();
     let root = schema.kind("", "v1", kind);
     References::new(schema, root.expect("a kind of the core"), referent)
 }

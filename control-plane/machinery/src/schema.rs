@@ -238,9 +238,10 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Returns the schema table for the Kubernetes version that this process uses.
-    pub fn global() -> &'static Schema {
-        Self::of(features::current().version())
+    /// Returns the schema table of the newest Kubernetes version. Use it only for what is the same in all versions, such as `ObjectMeta`
+    /// and `Status`.
+    pub fn newest() -> &'static Schema {
+        Self::of(KubernetesVersion::NEWEST)
     }
 
     /// Returns the schema of the built-in types in a Kubernetes version. The first call for a version parses the embedded schema table,

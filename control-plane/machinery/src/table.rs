@@ -5,6 +5,7 @@
 //!
 //! Upstream: `pkg/printers/tablegenerator.go`.
 
+use features::Features;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -163,13 +164,18 @@ pub fn partial_object_metadata(object: &Value) -> Value {
 }
 
 /// Returns the table columns of a kind. A kind without columns of its own gets the default ones: name and creation time.
-pub fn columns_of(kind: &Kind) -> &'static ColumnSet {
-    crate::columns::find(&kind.group, &kind.kind)
+pub fn columns_of(kind: &Kind, features: Features) -> &'static ColumnSet {
+    crate::columns::find(&kind.group, &kind.kind, features)
 }
 
 /// The columns of `Scale`, which is no kind of its own but a subresource of many.
 pub fn scale_columns() -> &'static ColumnSet {
-    crate::columns::find("autoscaling", "Scale")
+    crate::columns::in_all_versions("autoscaling", "Scale")
+}
+
+/// Returns the table columns of pods.
+pub fn pod_columns() -> &'static ColumnSet {
+    crate::columns::in_all_versions("", "Pod")
 }
 
 #[cfg(test)]
@@ -179,8 +185,8 @@ mod tests {
 
     #[test]
     fn table_document_matches_upstream() {
-        let kinds = KindTable::builtin();
-        let columns = columns_of(kinds.kind("", "LimitRange").expect("LimitRange"));
+        let kinds = KindTable::of(Features::NEWEST);
+        let columns = columns_of(kinds.kind("", "LimitRange").expect("LimitRange"), Features::NEWEST);
         let object =
             json!({"kind": "LimitRange", "metadata": {"name": "l", "creationTimestamp": "2026-01-01T00:00:00Z"}});
         let metadata = ListMeta { resource_version: "7".into(), ..ListMeta::default() };
@@ -198,7 +204,7 @@ mod tests {
     fn table_rows_of_every_kind_have_one_cell_for_each_column() {
         let empty = json!({"metadata": {"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"}});
         for kind in KindTable::all().iter() {
-            let columns = columns_of(kind);
+            let columns = columns_of(kind, Features::NEWEST);
             let cells = (columns.cells)(&empty, Timestamp::UNIX_EPOCH);
             assert_eq!(cells.len(), columns.columns.len(), "{}", kind.kind);
         }

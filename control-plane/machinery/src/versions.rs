@@ -16,12 +16,6 @@ pub use disabled::DisabledFields;
 pub(crate) use lines::{all_lines, lines_of};
 pub use unavailable::{Change, StaleFields, unavailable};
 
-/// Returns whether this process serves Kubernetes `version` or a later one. It is used for behavior that upstream introduced in `version`
-/// without a feature gate.
-pub fn since(version: KubernetesVersion) -> bool {
-    features::current().version() >= version
-}
-
 /// One value for each supported Kubernetes version. Each is computed when it is first needed.
 pub(crate) struct PerVersion<T>([OnceLock<T>; KubernetesVersion::SUPPORTED.len()]);
 

@@ -11,9 +11,9 @@ mod documents;
 use std::time::Duration;
 
 use api_machinery::{
-    FieldManager, FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema, Status, TypeId, apply,
-    apply_defaults, apply_merge_patch, canonical_quantity, decode, dns_subdomain_errors, parse_json, strategic_merge,
-    strict_decoding_message, update_managed_fields, validate_meta_create, validate_meta_update,
+    BuiltInType, FieldManager, FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema, Status,
+    TypeId, apply, apply_defaults, apply_merge_patch, canonical_quantity, decode, dns_subdomain_errors, parse_json,
+    strategic_merge, strict_decoding_message, update_managed_fields, validate_meta_create, validate_meta_update,
 };
 use counting::{Memory, measure};
 use documents::DOCUMENTS;
@@ -53,20 +53,20 @@ fn type_of(object: &Value) -> TypeId {
     let text = |field: &str| object[field].as_str().unwrap_or_default();
     let version = text("apiVersion");
     let (group, version) = version.split_once('/').unwrap_or(("", version));
-    Schema::global().kind(group, version, text("kind")).expect("a known kind")
+    Schema::newest().kind(group, version, text("kind")).expect("a known kind")
 }
 
 /// Parses a test document into an object in its stored form.
 fn stored(text: &str) -> Value {
     let mut object = parse_json(text.as_bytes()).expect("JSON").value;
     let id = type_of(&object);
-    let _ = decode(Schema::global(), id, &mut object, Form::Complete);
+    let _ = decode(Schema::newest(), id, &mut object, Form::Complete);
     object
 }
 
-fn writer<'a>(object: &'a Value, manager: &'a str, reset: &'a FieldSet) -> FieldManager<'a, TypeId> {
+fn writer<'a>(object: &'a Value, manager: &'a str, reset: &'a FieldSet) -> FieldManager<'a, BuiltInType> {
     FieldManager {
-        object_type: type_of(object),
+        object_type: BuiltInType { schema: Schema::newest(), id: type_of(object) },
         api_version: object["apiVersion"].as_str().unwrap_or_default(),
         manager,
         subresource: "",
@@ -89,7 +89,7 @@ type CodePath = Named<fn(&Value, &str)>;
 const CODE_PATHS: &[CodePath] = &[
     ("create", |_, request| {
         let parsed = parse_json(request.as_bytes()).expect("JSON");
-        let (schema, mut object) = (Schema::global(), parsed.value);
+        let (schema, mut object) = (Schema::newest(), parsed.value);
         let id = type_of(&object);
         if let Ok(unknown) = decode(schema, id, &mut object, Form::Complete) {
             strict_decoding_message(&unknown);
@@ -121,7 +121,7 @@ const CODE_PATHS: &[CodePath] = &[
     }),
     ("strategic merge patch", |live, request| {
         let patch = parse_json(request.as_bytes()).expect("JSON").value;
-        if let Err(error) = strategic_merge(Schema::global(), type_of(live), live.clone(), patch) {
+        if let Err(error) = strategic_merge(Schema::newest(), type_of(live), live.clone(), patch) {
             drop(error.to_string());
         }
     }),

@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use api_client::{LabelIndex, ObjectKey, shrink};
+use features::Features;
 use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Node;
 
@@ -54,8 +55,10 @@ impl PartialEq for Indexed {
 impl Eq for Indexed {}
 
 /// The scheduler's view of the cluster: the nodes with their pods, and the other state that plugins need.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Cluster {
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
     nodes: Vec<NodeInfo>,
     by_name: HashMap<String, usize>,
     by_id: HashMap<NodeId, usize>,
@@ -85,6 +88,33 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Returns a cluster without nodes and pods.
+    pub fn new(features: Features) -> Self {
+        Self {
+            features,
+            nodes: Vec::new(),
+            by_name: HashMap::default(),
+            by_id: HashMap::default(),
+            lost: HashMap::default(),
+            order: Vec::new(),
+            placed: HashMap::default(),
+            by_label: LabelIndex::default(),
+            indexes: RefCell::default(),
+            free_ids: Vec::new(),
+            next_id: NodeId::default(),
+            version: 0,
+            images: Images::default(),
+            namespaces: Namespaces::default(),
+            workloads: Workloads::default(),
+            storage: Storage::default(),
+            devices: Devices::default(),
+            nominated: Nominator::default(),
+            budgets: Budgets::default(),
+            priorities: Priorities::default(),
+            woken: Vec::new(),
+        }
+    }
+
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &NodeInfo> + Clone {
         self.nodes.iter()
     }

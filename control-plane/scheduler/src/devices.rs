@@ -49,7 +49,7 @@ pub fn watch(handlers: &mut EventHandlers) {
     handlers.watch(class_changed);
     handlers.watch(claim_changed);
     handlers.watch_filtered(has_claims, pod_changed);
-    if features::enabled(Gate::DRADeviceTaintRules) {
+    if handlers.features.enabled(Gate::DRADeviceTaintRules) {
         handlers.watch(rule_changed);
     }
 }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use api_client::{Change, Kind};
+use features::Features;
 use futures::future::BoxFuture;
 
 use crate::cache::Cluster;
@@ -20,12 +21,13 @@ static WATCHED: &[fn(&mut EventHandlers)] =
 pub struct EventHandlers {
     shared: Arc<Shared>,
     synced: Vec<BoxFuture<'static, ()>>,
+    pub features: Features,
 }
 
 impl EventHandlers {
     /// Starts all of the scheduler's watches. The returned future completes when they have synced.
-    pub fn start(shared: Arc<Shared>) -> impl Future<Output = ()> {
-        let mut handlers = Self { shared, synced: Vec::new() };
+    pub fn start(shared: Arc<Shared>, features: Features) -> impl Future<Output = ()> {
+        let mut handlers = Self { shared, synced: Vec::new(), features };
         WATCHED.iter().for_each(|watch| watch(&mut handlers));
         async { drop(futures::future::join_all(handlers.synced).await) }
     }

@@ -28,12 +28,6 @@ use crate::pod_info::PodInfo;
 /// The highest score that a plugin gives a node before weighting.
 pub const MAX_SCORE: i64 = 100;
 
-/// Returns whether the cluster's Kubernetes version is `version` or later. It selects behaviour that upstream changed in `version` without
-/// a feature gate.
-pub fn since(version: features::KubernetesVersion) -> bool {
-    features::current().version() >= version
-}
-
 /// The context of one scheduling cycle: the pod, the cluster and the plugin arguments.
 #[derive(Clone, Copy)]
 pub struct Cycle<'a> {

@@ -16,6 +16,8 @@ pub use nominated::Nominator;
 pub use priorities::Priorities;
 pub use victims::Candidate;
 
+use features::{Features, KubernetesVersion};
+
 use crate::args::PreemptionArgs;
 use crate::filters::{Diagnosis, Filters};
 use crate::fit_error::FitError;
@@ -35,7 +37,7 @@ pub fn run<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a
     let count = |best: &Candidate<'_>| VICTIMS.with([]).observe(best.victims.len() as f64);
     match choose(cycle, filters, diagnosis).inspect(count) {
         Ok(best) => PostFilterResult {
-            message: placement_message(&best),
+            message: placement_message(&best, cycle.cluster.features),
             nominated: Some(best.node.name.clone()),
             task: Some(eviction::task(cycle, best)),
         },
@@ -48,8 +50,8 @@ pub fn run<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a
     }
 }
 
-fn placement_message(best: &Candidate<'_>) -> String {
-    if !crate::framework::since(features::KubernetesVersion::V1_37) {
+fn placement_message(best: &Candidate<'_>, features: Features) -> String {
+    if !features.since(KubernetesVersion::V1_37) {
         return String::new();
     }
     let (node, victims) = (&best.node.name, best.victims.len());

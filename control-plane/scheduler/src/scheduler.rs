@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use api_client::{Backend, Change, Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Panics, User};
 use bytes::Bytes;
+use features::Features;
 use futures::future::BoxFuture;
 use health::Check;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -68,9 +69,10 @@ pub fn run(
     configuration: Configuration,
     fence: Option<Bytes>,
     progress: Check,
+    features: Features,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(run_loop(backend, informers, configuration, fence, progress, shutdown))
+    Box::pin(run_loop(backend, informers, configuration, fence, progress, features, shutdown))
 }
 
 async fn run_loop(
@@ -79,6 +81,7 @@ async fn run_loop(
     configuration: Configuration,
     fence: Option<Bytes>,
     progress: Check,
+    features: Features,
     shutdown: CancellationToken,
 ) {
     let client = Client::new(backend, User::component("system:kube-scheduler")).fenced(fence);
@@ -98,7 +101,7 @@ async fn run_loop(
         };
         (profile.name, own)
     });
-    let state = State::new(&configuration);
+    let state = State::new(&configuration, features);
     let shared = Arc::new(Shared {
         pending: Mutex::new(state.queue.lengths()),
         state: Inbox::new(state),
@@ -110,7 +113,7 @@ async fn run_loop(
         term: shutdown.clone(),
     });
     let _metrics = crate::metrics::register(&shared);
-    let synced = EventHandlers::start(shared.clone());
+    let synced = EventHandlers::start(shared.clone(), features);
     shared.follow(&nodes, |_| true, |_, state, change| node_changed(state, change));
     shared.follow(&pods, |_| true, Shared::pod_changed);
     let synced = async { tokio::join!(synced, nodes.wait_synced(), pods.wait_synced()) };

@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use features::Features;
 use tokio::time::Instant;
 
 use crate::cache::Cluster;
@@ -24,7 +25,6 @@ use crate::queue::{Queue, Waiting};
 const SLOW_DECISION: Duration = Duration::from_millis(100);
 
 /// The scheduler's state: its view of the cluster and its queue of pods.
-#[derive(Default)]
 pub struct State {
     pub cluster: Cluster,
     pub queue: Queue,
@@ -47,9 +47,23 @@ pub enum Decision {
     Wait(Arc<PodInfo>, Box<Failure>),
 }
 
+#[cfg(test)]
+impl Default for State {
+    fn default() -> Self {
+        Self::new(&Configuration::default(), Features::NEWEST)
+    }
+}
+
 impl State {
-    pub fn new(configuration: &Configuration) -> Self {
-        let mut state = Self { profiles: configuration.profiles.clone(), ..Self::default() };
+    pub fn new(configuration: &Configuration, features: Features) -> Self {
+        let mut state = Self {
+            cluster: Cluster::new(features),
+            queue: Queue::default(),
+            profiles: configuration.profiles.clone(),
+            equivalence_cache: EquivalenceCache::default(),
+            start: 0,
+            slow_namespace: None,
+        };
         state.queue.backoff = configuration.backoff;
         state
     }

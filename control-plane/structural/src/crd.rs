@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api_machinery::{ObjectExt, SelectableField, group_version, version_priority};
 use bytes::Bytes;
+use features::Features;
 use serde_json::Value;
 
 use crate::props::Props;
@@ -97,12 +98,12 @@ pub(crate) fn has_condition(object: &Value, condition_type: &str) -> bool {
 
 impl Crd {
     /// Parses a stored CRD. Malformed parts are left out, because older servers accepted anything.
-    pub fn new(object: &Value) -> Crd {
-        Crd::with_text(object, object.to_string().into())
+    pub fn new(object: &Value, features: Features) -> Crd {
+        Crd::with_text(object, object.to_string().into(), features)
     }
 
     /// Parses a stored CRD whose JSON text is available. The text is kept until the schemas are needed.
-    pub fn with_text(object: &Value, text: Bytes) -> Crd {
+    pub fn with_text(object: &Value, text: Bytes, features: Features) -> Crd {
         let accepted = Names::new(object.field(&["status", "acceptedNames"]));
         let names = if accepted.plural.is_empty() { Names::requested(object) } else { accepted.clone() };
         let group = object.text(&["spec", "group"]);
@@ -112,7 +113,7 @@ impl Crd {
             name: object.name().into(),
             uid: object.uid().into(),
             group: group.into(),
-            versions: versions(object, text, group, &names.kind),
+            versions: versions(object, text, group, &names.kind, features),
             names,
             accepted,
             namespaced: object.text(&["spec", "scope"]) != "Cluster",
@@ -136,19 +137,19 @@ impl Crd {
     }
 }
 
-fn versions(object: &Value, text: Bytes, group: &str, kind: &str) -> Vec<Arc<Version>> {
+fn versions(object: &Value, text: Bytes, group: &str, kind: &str, features: Features) -> Vec<Arc<Version>> {
     let schemas = Arc::new(Schemas::new(text));
     let specs = object.list(&["spec", "versions"]);
     let version = |(index, spec)| {
         let schema = Schema::later(schemas.clone(), index);
-        Arc::new(version(Props(spec), schema, group, kind, specs))
+        Arc::new(version(Props(spec), schema, group, kind, specs, features))
     };
     let mut versions: Vec<Arc<Version>> = specs.iter().enumerate().map(version).collect();
     versions.sort_by_cached_key(|version| std::cmp::Reverse(version_priority(&version.name)));
     versions
 }
 
-fn version(spec: Props<'_>, schema: Schema, group: &str, kind: &str, all: &[Value]) -> Version {
+fn version(spec: Props<'_>, schema: Schema, group: &str, kind: &str, all: &[Value], features: Features) -> Version {
     let name = spec.text("name");
     let subresources = spec.schema("subresources");
     let scale = subresources.and_then(|all| all.schema("scale"));
@@ -179,6 +180,7 @@ fn version(spec: Props<'_>, schema: Schema, group: &str, kind: &str, all: &[Valu
             .iter()
             .map(|field| selectable(Props(field).text("jsonPath")))
             .collect(),
+        features,
     }
 }
 
@@ -226,7 +228,7 @@ mod tests {
                 ],
             },
         });
-        let crd = Crd::new(&object);
+        let crd = Crd::new(&object, Features::NEWEST);
         let names: Vec<&str> = crd.versions.iter().map(|v| &*v.name).collect();
         assert_eq!(names, ["v1", "v2beta1", "v1alpha1"]);
         assert_eq!(&*crd.names.plural, "widgets");
@@ -245,7 +247,7 @@ mod tests {
     #[test]
     fn malformed_crd_is_parsed_without_panicking() {
         for object in [json!(null), json!({"spec": {"versions": [null, 1, {"schema": "x"}]}})] {
-            let crd = Crd::new(&object);
+            let crd = Crd::new(&object, Features::NEWEST);
             for version in &crd.versions {
                 version.schema.complete(&mut json!({})).expect("empty");
             }

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::sync::LazyLock;
 
 use api_machinery::{CustomKind, ObjectExt, custom_definition_name, field_description, write_custom_openapi_v3};
+use features::Features;
 use serde_json::{Map, Value, json};
 
 use crate::Crd;
@@ -24,19 +25,24 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 /// # Errors
 ///
 /// Returns the writer's error.
-pub fn write_openapi_v3(definitions: &[(&Crd, &Value)], version: &str, out: &mut dyn Write) -> io::Result<()> {
+pub fn write_openapi_v3(
+    definitions: &[(&Crd, &Value)],
+    version: &str,
+    features: Features,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let group = definitions.first().map_or("", |(crd, _)| &*crd.group);
     let kinds: Vec<CustomKind<'_>> = definitions.iter().filter_map(|(crd, _)| kind(crd, version)).collect();
     let schemas: Vec<(String, Value)> =
         definitions.iter().flat_map(|(crd, object)| schemas(crd, object, version, Dialect::V3)).collect();
-    write_custom_openapi_v3(group, version, &kinds, &schemas, out)
+    write_custom_openapi_v3(group, version, &kinds, &schemas, features, out)
 }
 
 /// Returns the `paths` and `definitions` that a CRD adds to the OpenAPI v2 document.
-pub fn openapi_v2(crd: &Crd, object: &Value) -> (Map<String, Value>, Map<String, Value>) {
+pub fn openapi_v2(crd: &Crd, object: &Value, features: Features) -> (Map<String, Value>, Map<String, Value>) {
     let served = || crd.versions.iter().filter(|version| version.served);
     let kinds = served().filter_map(|version| kind(crd, &version.name));
-    let paths = kinds.flat_map(|kind| kind.openapi_v2_paths().collect::<Vec<_>>());
+    let paths = kinds.flat_map(|kind| kind.openapi_v2_paths(features).collect::<Vec<_>>());
     let schemas = served().flat_map(|version| schemas(crd, object, &version.name, Dialect::V2));
     (paths.collect(), schemas.collect())
 }
@@ -267,7 +273,7 @@ mod tests {
             "names": {"plural": "widgets", "kind": "Widget", "listKind": "WidgetList"},
             "versions": [{"name": "v1", "schema": {"openAPIV3Schema": schema}}],
         }});
-        let crd = Crd::new(&object);
+        let crd = Crd::new(&object, Features::NEWEST);
         let mut found = schemas(&crd, &object, "v1", dialect);
         let (names, _): (Vec<String>, Vec<Value>) = found.iter().cloned().unzip();
         assert_eq!(names, ["org.example.small.v1.Widget", "org.example.small.v1.WidgetList"]);
@@ -311,9 +317,9 @@ mod tests {
             "versions": [{"name": "v1", "served": true, "subresources": {"status": {}, "scale": {}},
                 "schema": {"openAPIV3Schema": {"type": "object"}}}],
         }});
-        let crd = Crd::new(&object);
+        let crd = Crd::new(&object, Features::NEWEST);
         let mut text = Vec::new();
-        write_openapi_v3(&[(&crd, &object)], "v1", &mut text).expect("memory does not fail");
+        write_openapi_v3(&[(&crd, &object)], "v1", Features::NEWEST, &mut text).expect("memory does not fail");
         let document: Value = serde_json::from_slice(&text).expect("JSON");
         let widget = "/apis/example.org/v1/namespaces/{namespace}/widgets/{name}";
         for path in ["", "/status", "/scale"] {
@@ -324,7 +330,7 @@ mod tests {
             let name = reference.split('"').next().expect("ends");
             assert!(document["components"]["schemas"][name].is_object(), "{name}");
         }
-        let (paths, definitions) = openapi_v2(&crd, &object);
+        let (paths, definitions) = openapi_v2(&crd, &object, Features::NEWEST);
         assert!(paths[widget]["get"]["responses"]["200"]["schema"].is_object());
         assert_eq!(definitions.len(), 2);
     }

@@ -23,6 +23,7 @@ mod pattern;
 use std::sync::Arc;
 
 use api_machinery::{DecodeError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, StrictError};
+use features::Features;
 use serde_json::Value;
 
 use crate::props::Props;
@@ -158,9 +159,10 @@ impl Schema {
         schema: Props<'_>,
         path: &FieldPath<'_>,
         require_pruned: bool,
+        features: Features,
         errors: &mut FieldErrors,
     ) {
-        defaults::check_defaults(schema, self.node(), path, require_pruned, true, errors);
+        defaults::check_defaults(schema, self.node(), path, require_pruned, true, features, errors);
     }
 
     pub(crate) fn need(&self, path: &[&str]) -> Need {
@@ -172,7 +174,13 @@ impl Schema {
     }
 
     /// Evaluates `x-kubernetes-validations`. Returns warnings for the rules that were already violated before the update.
-    pub(crate) fn evaluate(&self, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
-        evaluate::evaluate(self.node(), object, old, errors)
+    pub(crate) fn evaluate(
+        &self,
+        object: &Value,
+        old: Option<&Value>,
+        features: Features,
+        errors: &mut FieldErrors,
+    ) -> Vec<String> {
+        evaluate::evaluate(self.node(), object, old, features, errors)
     }
 }

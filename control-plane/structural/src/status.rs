@@ -190,6 +190,7 @@ pub fn begin_termination(object: &mut Value, now: Timestamp) {
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -296,7 +297,7 @@ mod tests {
             for spec in updates {
                 let (mut updated, mut errors) = (object.clone(), api_machinery::FieldErrors::new());
                 updated["spec"] = spec;
-                crate::validate_crd_update(&updated, &object, &mut errors);
+                crate::validate_crd_update(&updated, &object, Features::NEWEST, &mut errors);
                 prop_assert!(errors.is_empty() || !structural_violations(&updated).is_empty(), "{errors:?}");
                 if errors.is_empty() {
                     object = updated;

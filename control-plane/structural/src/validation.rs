@@ -21,6 +21,7 @@ mod version;
 use std::collections::BTreeMap;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, go_quote, same_option};
+use features::Features;
 use serde_json::{Value, json};
 
 use crate::props::Props;
@@ -79,7 +80,7 @@ pub fn prepare_crd_update(object: &mut Value) {
 }
 
 /// Validates a new CRD, except for its metadata. It also checks that the CRD has the required name.
-pub fn validate_crd(object: &Value, errors: &mut FieldErrors) {
+pub fn validate_crd(object: &Value, features: Features, errors: &mut FieldErrors) {
     let required = format!("{}.{}", object.text(&["spec", "names", "plural"]), object.text(&["spec", "group"]));
     if !object.name().is_empty() && object.name() != required {
         let detail = r#"must be spec.names.plural+"."+spec.group"#;
@@ -89,14 +90,14 @@ pub fn validate_crd(object: &Value, errors: &mut FieldErrors) {
     match patterns::check_sum(&Spec::new(object)) {
         Some(error) => errors.push(error),
         None => {
-            Spec::new(object).validate(&Options::create(), errors);
+            Spec::new(object).validate(&Options::create(features), errors);
             validate_rest(object, None, errors);
         }
     }
 }
 
 /// Validates an update of a CRD. Rules that the old CRD already violated are not enforced.
-pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors) {
+pub fn validate_crd_update(object: &Value, old: &Value, features: Features, errors: &mut FieldErrors) {
     let versions = ["spec", "versions"];
     if !same_option(object.field(&versions), old.field(&versions))
         && let Some(error) = patterns::check_sum(&Spec::new(object))
@@ -105,7 +106,7 @@ pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors
         return;
     }
     if !same_option(object.get("spec"), old.get("spec")) {
-        Spec::new(object).validate(&Options::update(object, old), errors);
+        Spec::new(object).validate(&Options::update(object, old, features), errors);
     }
     validate_rest(object, Some(old), errors);
 }

@@ -5,6 +5,7 @@
 use api_machinery::{
     FieldError, FieldErrorType, FieldErrors, FieldPath, ObjectExt, SelectableField, go_quote, qualified_name_errors,
 };
+use features::Features;
 use serde_json::Value;
 
 use crate::metrics::EVALUATION;
@@ -31,6 +32,8 @@ pub struct Version {
     pub columns: Columns,
     /// The fields that field selectors may use, in addition to the name and the namespace.
     pub selectable_fields: Vec<SelectableField>,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub(crate) features: Features,
 }
 
 impl Version {
@@ -136,7 +139,7 @@ impl Version {
             errors.push(FieldError::invalid(&path, Value::Null, detail));
             return Vec::new();
         }
-        EVALUATION.with([]).time(|| self.schema.evaluate(object, old, errors))
+        EVALUATION.with([]).time(|| self.schema.evaluate(object, old, self.features, errors))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the errors for invalid CRDs. The expected messages are upstream's.
 
 use api_machinery::FieldErrors;
+use features::Features;
 use serde_json::{Value, json};
 use structural::{default_crd, prepare_crd_create, validate_crd, validate_crd_update};
 
@@ -25,7 +26,7 @@ fn crd(field: Value) -> Value {
 
 fn errors(object: &Value) -> Vec<String> {
     let mut errors = FieldErrors::new();
-    validate_crd(object, &mut errors);
+    validate_crd(object, Features::NEWEST, &mut errors);
     errors.iter().map(ToString::to_string).collect()
 }
 
@@ -86,10 +87,10 @@ fn crd_with_an_existing_violation_can_still_be_updated() {
     let mut new = old.clone();
     new["spec"]["names"]["shortNames"] = json!(["w"]);
     let mut found = FieldErrors::new();
-    validate_crd_update(&new, &old, &mut found);
+    validate_crd_update(&new, &old, Features::NEWEST, &mut found);
     assert!(found.is_empty(), "{:?}", found.iter().collect::<Vec<_>>());
     new["spec"]["group"] = "example.com".into();
-    validate_crd_update(&new, &old, &mut found);
+    validate_crd_update(&new, &old, Features::NEWEST, &mut found);
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(found, [r#"spec.group: Invalid value: "example.com": field is immutable"#]);
 }
@@ -123,7 +124,7 @@ fn defaulting_fails_if_it_would_make_an_object_exceed_the_request_size_limit() {
         (json!({"type": "object", "additionalProperties": with_text}), entries(2000), entries(4000)),
         (nested_defaults(25), json!([]), json!([{}])),
     ] {
-        let crd = structural::Crd::new(&crd(field));
+        let crd = structural::Crd::new(&crd(field), Features::NEWEST);
         let schema = &crd.versions[0].schema;
         let object = |value| json!({"metadata": {"generation": 1}, "spec": {"a": value}});
         schema.complete(&mut object(fits)).expect("it has room");

@@ -1,6 +1,7 @@
 //! Tests of the CEL rules in schemas. The expected messages are upstream's.
 
 use api_machinery::FieldErrors;
+use features::Features;
 use serde_json::{Value, json};
 use structural::{Crd, default_crd, prepare_crd_create, validate_crd};
 
@@ -72,9 +73,9 @@ fn properties() -> Value {
 fn violated_cel_rules_are_reported() {
     let crd = crd(&properties());
     let mut errors = FieldErrors::new();
-    validate_crd(&crd, &mut errors);
+    validate_crd(&crd, Features::NEWEST, &mut errors);
     assert_eq!(words(&errors), Vec::<String>::new());
-    let crd = Crd::new(&crd);
+    let crd = Crd::new(&crd, Features::NEWEST);
     let version = crd.version("v1").expect("v1");
     let cases = [
         (json!({"msg": "ok", "frozen": "x", "opt": "first"}), ""),
@@ -105,7 +106,7 @@ fn violated_cel_rules_are_reported() {
 
 #[test]
 fn cel_transition_rules_of_a_crd_can_compare_a_field_with_its_old_value() {
-    let crd = Crd::new(&crd(&properties()));
+    let crd = Crd::new(&crd(&properties()), Features::NEWEST);
     let version = crd.version("v1").expect("v1");
     let items = |first: &str, second: &str| json!({"list": [{"k": first, "v": first}, {"k": second, "v": "y"}]});
     let mut changed = items("b", "a");
@@ -138,7 +139,7 @@ fn a_crd_with_invalid_rules_is_rejected() {
         let mut field = schema;
         field["x-kubernetes-validations"] = json!([rule]);
         let mut errors = FieldErrors::new();
-        validate_crd(&crd(&json!({"a": field})), &mut errors);
+        validate_crd(&crd(&json!({"a": field})), Features::NEWEST, &mut errors);
         words(&errors).join("\n")
     };
     let location = "spec.validation.openAPIV3Schema.properties[spec].properties[a].x-kubernetes-validations[0]";

@@ -1,6 +1,7 @@
 //! Tests of how custom resources are pruned, defaulted and validated. The expected messages are upstream's.
 
 use api_machinery::{FieldErrors, strict_decoding_message};
+use features::Features;
 use serde_json::{Value, json};
 use structural::Crd;
 
@@ -14,18 +15,21 @@ fn crd(properties: &Value) -> Crd {
         }}})
     };
     let second = json!({"a": {"type": "string"}, "c": {"type": "string", "default": "only v2"}});
-    Crd::new(&json!({
-        "metadata": {"name": "widgets.example.org", "uid": "u", "generation": 1},
-        "spec": {
-            "group": "example.org",
-            "scope": "Namespaced",
-            "names": {"plural": "widgets", "kind": "Widget"},
-            "versions": [
-                {"name": "v1", "served": true, "storage": true, "schema": schema(properties.clone())},
-                {"name": "v2", "served": true, "schema": schema(second)},
-            ],
-        },
-    }))
+    Crd::new(
+        &json!({
+            "metadata": {"name": "widgets.example.org", "uid": "u", "generation": 1},
+            "spec": {
+                "group": "example.org",
+                "scope": "Namespaced",
+                "names": {"plural": "widgets", "kind": "Widget"},
+                "versions": [
+                    {"name": "v1", "served": true, "storage": true, "schema": schema(properties.clone())},
+                    {"name": "v2", "served": true, "schema": schema(second)},
+                ],
+            },
+        }),
+        Features::NEWEST,
+    )
 }
 
 fn object(spec: &Value) -> Value {

@@ -1,6 +1,7 @@
 //! Property tests that hold for any schema and any value.
 
 use api_machinery::{FieldErrors, StrictError, Timestamp};
+use features::Features;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 use structural::{Crd, default_crd, next_status, openapi_v2, validate_crd, validate_crd_update, write_openapi_v3};
@@ -83,10 +84,10 @@ proptest! {
     fn pruning_and_defaulting_are_idempotent(schema in schemas(), spec in values()) {
         let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
         let mut errors = FieldErrors::new();
-        validate_crd(&object, &mut errors);
+        validate_crd(&object, Features::NEWEST, &mut errors);
         prop_assert_eq!(errors.iter().map(ToString::to_string).collect::<Vec<_>>(), Vec::<String>::new());
 
-        let crd = Crd::new(&object);
+        let crd = Crd::new(&object, Features::NEWEST);
         let version = crd.storage_version().expect("v1");
         let mut once = resource(spec);
         version.schema.complete(&mut once).expect("nothing is embedded");
@@ -109,7 +110,7 @@ proptest! {
     #[test]
     fn an_empty_custom_resource_passes_validation_after_defaults_are_applied(schema in schemas()) {
         let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
-        let crd = Crd::new(&object);
+        let crd = Crd::new(&object, Features::NEWEST);
         let version = crd.storage_version().expect("v1");
         let mut whole = json!({"apiVersion": "example.org/v1", "kind": "Widget", "metadata": {"name": "one"}});
         version.schema.complete(&mut whole).expect("nothing is embedded");
@@ -122,16 +123,16 @@ proptest! {
     fn no_schema_in_a_stored_crd_causes_a_panic(schema in keywords(), spec in values()) {
         let object = crd(schema);
         let (mut created, mut updated) = (FieldErrors::new(), FieldErrors::new());
-        validate_crd(&object, &mut created);
+        validate_crd(&object, Features::NEWEST, &mut created);
         let mut renamed = object.clone();
         renamed["spec"]["names"]["shortNames"] = json!(["other"]);
-        validate_crd_update(&renamed, &object, &mut updated);
+        validate_crd_update(&renamed, &object, Features::NEWEST, &mut updated);
         // This is why an update may skip an unchanged spec.
         prop_assert!(updated.is_empty() || !created.is_empty());
         next_status(&object, [], Timestamp::UNIX_EPOCH);
-        let crd = Crd::new(&object);
-        openapi_v2(&crd, &object);
-        write_openapi_v3(&[(&crd, &object)], "v1", &mut Vec::new()).expect("memory does not fail");
+        let crd = Crd::new(&object, Features::NEWEST);
+        openapi_v2(&crd, &object, Features::NEWEST);
+        write_openapi_v3(&[(&crd, &object)], "v1", Features::NEWEST, &mut Vec::new()).expect("memory does not fail");
         let version = crd.storage_version().expect("v1");
         let mut object = resource(spec);
         let old = object.clone();

@@ -8,6 +8,7 @@ use api_machinery::{
     FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors, path_segment_errors,
     qualified_name_errors,
 };
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::RestStrategy;
@@ -30,6 +31,7 @@ const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 /// The REST strategy of validating and mutating admission policies.
 pub(super) struct Policy {
     pub mutating: bool,
+    pub features: Features,
 }
 
 /// The REST strategy of the bindings of validating and mutating admission policies.
@@ -92,7 +94,8 @@ impl Policy {
                 }
             }
         }
-        let mut expressions = ExpressionCompiler { params: params.is_some(), authorizer: true, variables: None };
+        let mut expressions =
+            ExpressionCompiler { params: params.is_some(), authorizer: true, variables: None, features: self.features };
         if conditions {
             let conditions = spec.list(&["matchConditions"]);
             let path = path.child("matchConditions");

@@ -6,14 +6,16 @@ mod behavior;
 mod metrics;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, path_segment_errors};
-use features::Gate;
+use features::{Features, Gate};
 use serde_json::{Value, json};
 
 use super::RestStrategy;
 use super::checks::{Errors, invalid_each, not_negative};
 use super::values::{fill, get_mut, map_in};
 
-pub(super) struct HorizontalPodAutoscaler;
+pub(super) struct HorizontalPodAutoscaler {
+    pub features: Features,
+}
 
 impl RestStrategy for HorizontalPodAutoscaler {
     fn default(&self, object: &mut Value) {
@@ -47,12 +49,12 @@ impl RestStrategy for HorizontalPodAutoscaler {
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let groups = Groups { target: target_group(object), described: Group::MayBeEmpty };
-        validate(object, fewest_replicas(), groups, errors);
+        validate(object, fewest_replicas(self.features), groups, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         // What an old object has may stay, though it could not be created any more.
-        let fewest = old.number(&["spec", "minReplicas"]).unwrap_or(1).min(fewest_replicas());
+        let fewest = old.number(&["spec", "minReplicas"]).unwrap_or(1).min(fewest_replicas(self.features));
         let target = |object: &Value, field: &str| {
             let target = object.text(&["spec", "scaleTargetRef", field]);
             target.to_owned()
@@ -115,8 +117,8 @@ impl Group {
 }
 
 /// Returns the lowest `minReplicas` that a HorizontalPodAutoscaler may have: 0 with the feature gate `HPAScaleToZero`, and otherwise 1.
-fn fewest_replicas() -> i64 {
-    i64::from(!features::enabled(Gate::HPAScaleToZero))
+fn fewest_replicas(features: Features) -> i64 {
+    i64::from(!features.enabled(Gate::HPAScaleToZero))
 }
 
 /// Returns whether the `apiVersion` of an autoscaler's `scaleTargetRef` must name an API group. The group may be empty only for

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, format_time, go_quote};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use features::Features;
 use serde_json::{Map, Value};
 use x509_parser::pem::Pem;
 
@@ -66,11 +67,11 @@ impl RestStrategy for CertificateSigningRequest {
 pub(super) struct Approval;
 
 impl SubresourceStrategy for Approval {
-    fn prepare(&self, object: &mut Value, old: &Value, now: Timestamp) {
+    fn prepare(&self, object: &mut Value, old: &Value, now: Timestamp, _: Features) {
         times(object, old, now);
     }
 
-    fn validate(&self, object: &Value, old: &Value, errors: &mut Errors) {
+    fn validate(&self, object: &Value, old: &Value, _: Features, errors: &mut Errors) {
         conditions(object, old, errors);
     }
 }
@@ -235,7 +236,7 @@ mod tests {
         let errors = |new: &[&str], old: &[&str]| {
             let (new, old) = (request(new, ""), request(old, ""));
             let mut errors = Errors::new();
-            Approval.validate(&new, &old, &mut errors);
+            Approval.validate(&new, &old, Features::NEWEST, &mut errors);
             texts(errors)
         };
         assert_eq!(errors(&["Approved"], &[]), [""; 0]);

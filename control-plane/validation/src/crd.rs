@@ -3,12 +3,15 @@
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry`.
 
 use api_machinery::{FieldErrors, ObjectExt, Timestamp};
+use features::Features;
 use serde_json::Value;
 use structural::Version;
 
 use super::RestStrategy;
 
-pub(super) struct CustomResourceDefinition;
+pub(super) struct CustomResourceDefinition {
+    pub features: Features,
+}
 
 impl RestStrategy for CustomResourceDefinition {
     fn default(&self, object: &mut Value) {
@@ -32,11 +35,11 @@ impl RestStrategy for CustomResourceDefinition {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
-        structural::validate_crd(object, errors);
+        structural::validate_crd(object, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) {
-        structural::validate_crd_update(object, old, errors);
+        structural::validate_crd_update(object, old, self.features, errors);
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value, errors: &mut FieldErrors) {
@@ -59,11 +62,11 @@ impl RestStrategy for Version {
         Version::validate_create(self, object, errors);
     }
 
-    fn ratchet_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
+    fn ratchet_update(&self, object: &Value, old: &Value, _: Features, errors: &mut FieldErrors) -> Vec<String> {
         self.validate_update(object, old, errors)
     }
 
-    fn ratchet_status_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
+    fn ratchet_status_update(&self, object: &Value, old: &Value, _: Features, errors: &mut FieldErrors) -> Vec<String> {
         self.validate_status_update(object, old, errors)
     }
 

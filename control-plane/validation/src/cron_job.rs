@@ -3,6 +3,7 @@
 //! Upstream: `pkg/registry/batch/cronjob`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Schedule, as_internal, is_time_zone};
+use features::Features;
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
@@ -13,7 +14,9 @@ use super::{RestStrategy, job, workload_checks};
 /// The maximum length of a CronJob's name, so that the names of its Jobs still fit a label.
 const MAX_NAME_LENGTH: usize = 52;
 
-pub(super) struct CronJob;
+pub(super) struct CronJob {
+    pub features: Features,
+}
 
 impl RestStrategy for CronJob {
     fn default(&self, object: &mut Value) {
@@ -35,7 +38,7 @@ impl RestStrategy for CronJob {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        validate(object, None, errors);
+        validate(object, None, self.features, errors);
         if object.name().len() > MAX_NAME_LENGTH {
             let path = FieldPath::root("metadata.name");
             let detail = "must be no more than 52 characters";
@@ -44,7 +47,7 @@ impl RestStrategy for CronJob {
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        validate(object, Some(old), errors);
+        validate(object, Some(old), self.features, errors);
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
@@ -66,7 +69,7 @@ impl RestStrategy for CronJob {
     }
 }
 
-fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn validate(object: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["spec"]));
@@ -83,7 +86,7 @@ fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors) {
     let template = spec.field(&["jobTemplate", "spec"]);
     let old = old.and_then(|old| old.field(&["jobTemplate", "spec"]));
     let template = template.unwrap_or(&Value::Null);
-    job_template(template, old, &path.child("jobTemplate.spec"), errors);
+    job_template(template, old, features, &path.child("jobTemplate.spec"), errors);
     not_negative(spec, "successfulJobsHistoryLimit", &path, errors);
     not_negative(spec, "failedJobsHistoryLimit", &path, errors);
 }
@@ -111,8 +114,8 @@ fn schedule_format(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, erro
 }
 
 /// Validates a CronJob's job template. It has no selector, because each Job gets one when it is created.
-fn job_template(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
-    job::check_spec(spec, old, path, errors);
+fn job_template(spec: &Value, old: Option<&Value>, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+    job::check_spec(spec, old, features, path, errors);
     if let Some(selector) = spec.field(&["selector"]) {
         let shown = as_internal("metav1.LabelSelector", selector);
         let detail = "`selector` will be auto-generated";
@@ -146,6 +149,8 @@ mod tests {
     use super::*;
     use crate::check::{created, stored, updated};
 
+    const CRON_JOB: CronJob = CronJob { features: Features::NEWEST };
+
     fn cron_job(more: Value) -> Value {
         let mut spec = json!({"schedule": "*/5 * * * *", "jobTemplate": {"spec": {"template": {"spec": {
             "restartPolicy": "Never", "containers": [{"name": "a", "image": "i"}]}}}}});
@@ -157,7 +162,7 @@ mod tests {
 
     #[test]
     fn job_template_of_a_cron_job_gets_pod_defaults_but_no_default_completions() {
-        let kept = stored(&CronJob, cron_job(json!({})));
+        let kept = stored(&CRON_JOB, cron_job(json!({})));
         let spec = &kept["spec"]["jobTemplate"]["spec"];
         assert_eq!(spec.field(&["completions"]), None);
         assert_eq!(spec["template"]["spec"]["dnsPolicy"], "ClusterFirst");
@@ -183,7 +188,7 @@ mod tests {
             (json!({"timeZone": ""}), "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string"),
         ] {
             let expect: Vec<&str> = [expect].into_iter().filter(|e| !e.is_empty()).collect();
-            assert_eq!(created(&CronJob, cron_job(more)), expect);
+            assert_eq!(created(&CRON_JOB, cron_job(more)), expect);
         }
     }
 
@@ -191,7 +196,7 @@ mod tests {
     fn cron_job_update_may_keep_a_time_zone_prefix_in_the_schedule_but_gets_a_warning() {
         let old = cron_job(json!({"schedule": "TZ=UTC 0 0 * * *"}));
         let new = cron_job(json!({"schedule": "TZ=UTC 0 1 * * *"}));
-        assert_eq!(updated(&CronJob, new.clone(), &old), [""; 0]);
-        assert_eq!(CronJob.warnings(&new, Some(&old)).len(), 1);
+        assert_eq!(updated(&CRON_JOB, new.clone(), &old), [""; 0]);
+        assert_eq!(CRON_JOB.warnings(&new, Some(&old)).len(), 1);
     }
 }

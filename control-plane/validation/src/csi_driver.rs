@@ -4,9 +4,8 @@
 
 use std::collections::HashSet;
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
-use features::{Gate, KubernetesVersion};
+use features::{Features, Gate, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -18,7 +17,9 @@ const LIFECYCLE_MODES: [&str; 2] = ["Persistent", "Ephemeral"];
 /// The lowest `nodeAllocatableUpdatePeriodSeconds` that a CSIDriver may set. That field says how often a node's volume limit is refreshed.
 const MIN_UPDATE_PERIOD_SECONDS: i64 = 10;
 
-pub(super) struct CsiDriver;
+pub(super) struct CsiDriver {
+    pub features: Features,
+}
 
 impl RestStrategy for CsiDriver {
     fn default(&self, object: &mut Value) {
@@ -27,7 +28,7 @@ impl RestStrategy for CsiDriver {
             for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
                 fill(spec, field, false);
             }
-            if features::enabled(Gate::VolumeLimitScaling) {
+            if self.features.enabled(Gate::VolumeLimitScaling) {
                 fill(spec, "preventPodSchedulingIfMissing", false);
             }
             fill(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
@@ -75,7 +76,7 @@ impl RestStrategy for CsiDriver {
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
         // Earlier versions misspell the field in this error.
-        let attach = if since(KubernetesVersion::V1_37) { "attachRequired" } else { "attachedRequired" };
+        let attach = if self.features.since(KubernetesVersion::V1_37) { "attachRequired" } else { "attachedRequired" };
         for (field, shown) in [("attachRequired", attach), ("volumeLifecycleModes", "volumeLifecycleModes")] {
             let value = object.field(&["spec", field]);
             if value != old.field(&["spec", field]) {
@@ -131,6 +132,8 @@ mod tests {
     use super::*;
     use crate::check::{created, stored, updated};
 
+    const CSI_DRIVER: CsiDriver = CsiDriver { features: Features::NEWEST };
+
     #[test]
     fn csi_drivers_are_validated() {
         let driver = |field: &str, value: Value| json!({"spec": {field: value}});
@@ -160,19 +163,19 @@ mod tests {
                 ],
             ),
         ] {
-            assert_eq!(created(&CsiDriver, driver), expected);
+            assert_eq!(created(&CSI_DRIVER, driver), expected);
         }
         let old = driver("attachRequired", json!(true));
         assert_eq!(
-            updated(&CsiDriver, driver("attachRequired", json!(false)), &old),
+            updated(&CSI_DRIVER, driver("attachRequired", json!(false)), &old),
             ["spec.attachedRequired: Invalid value: false: field is immutable"]
         );
     }
 
     #[test]
     fn warning_about_csi_token_requests_is_given_on_create_but_not_on_an_unchanged_update() {
-        let driver = stored(&CsiDriver, json!({"spec": {"tokenRequests": [{"audience": "a"}]}}));
-        assert_eq!(CsiDriver.warnings(&driver, None).len(), 1);
-        assert_eq!(CsiDriver.warnings(&driver, Some(&driver)).len(), 0);
+        let driver = stored(&CSI_DRIVER, json!({"spec": {"tokenRequests": [{"audience": "a"}]}}));
+        assert_eq!(CSI_DRIVER.warnings(&driver, None).len(), 1);
+        assert_eq!(CSI_DRIVER.warnings(&driver, Some(&driver)).len(), 0);
     }
 }

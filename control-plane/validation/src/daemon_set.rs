@@ -3,6 +3,7 @@
 //! Upstream: `pkg/registry/apps/daemonset`.
 
 use api_machinery::{FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal};
+use features::Features;
 use serde_json::{Map, Value, json};
 
 use super::RestStrategy;
@@ -26,7 +27,9 @@ const COUNTS: [&str; 9] = [
     "collisionCount",
 ];
 
-pub(super) struct DaemonSet;
+pub(super) struct DaemonSet {
+    pub features: Features,
+}
 
 impl RestStrategy for DaemonSet {
     fn default(&self, object: &mut Value) {
@@ -67,12 +70,12 @@ impl RestStrategy for DaemonSet {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        validate(object, None, errors);
+        validate(object, None, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         workload::selector_stays(object, old, errors);
-        validate(object, Some(old), errors);
+        validate(object, Some(old), self.features, errors);
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
@@ -99,7 +102,7 @@ fn set_template_generation(object: &mut Value, count: i64) {
     object.set(path, count.to_string());
 }
 
-fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn validate(object: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["spec"]));
@@ -114,7 +117,7 @@ fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors) {
     if let Some(selector) = selector {
         workload::not_empty(selector, "daemonset", &selector_path, errors);
     }
-    workload::template(spec, old, "DaemonSet", &path, errors);
+    workload::template(spec, old, "DaemonSet", features, &path, errors);
     not_negative(spec, "minReadySeconds", &path, errors);
     strategy(spec, &path.child("updateStrategy"), errors);
     not_negative(spec, "revisionHistoryLimit", &path, errors);
@@ -163,18 +166,20 @@ mod tests {
     use super::*;
     use crate::check::{created, stored};
 
+    const DAEMON_SET: DaemonSet = DaemonSet { features: Features::NEWEST };
+
     #[test]
     fn daemon_set_template_generation_counts_template_changes() {
         let object = json!({"metadata": {"name": "x"}, "spec": {"selector": {"matchLabels": {"a": "b"}},
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}}}});
-        assert_eq!(created(&DaemonSet, object.clone()), [""; 0]);
-        let old = stored(&DaemonSet, object);
+        assert_eq!(created(&DAEMON_SET, object.clone()), [""; 0]);
+        let old = stored(&DAEMON_SET, object);
         let mut new = old.clone();
         new["spec"]["minReadySeconds"] = 3.into();
-        DaemonSet.prepare_update(&mut new, &old);
+        DAEMON_SET.prepare_update(&mut new, &old);
         assert_eq!(new.annotation(TEMPLATE_GENERATION), Some("1"));
         new["spec"]["template"]["metadata"]["labels"]["c"] = "d".into();
-        DaemonSet.prepare_update(&mut new, &old);
+        DAEMON_SET.prepare_update(&mut new, &old);
         assert_eq!(new.annotation(TEMPLATE_GENERATION), Some("2"));
     }
 }

@@ -3,6 +3,7 @@
 //! Upstream: `pkg/registry/apps/deployment`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal};
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::RestStrategy;
@@ -24,7 +25,9 @@ const COUNTS: [&str; 8] = [
 ];
 const PARTS: [&str; 3] = ["updatedReplicas", "readyReplicas", "availableReplicas"];
 
-pub(super) struct Deployment;
+pub(super) struct Deployment {
+    pub features: Features,
+}
 
 impl RestStrategy for Deployment {
     fn default(&self, object: &mut Value) {
@@ -57,11 +60,11 @@ impl RestStrategy for Deployment {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        validate(object, None, errors);
+        validate(object, None, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        validate(object, Some(old), errors);
+        validate(object, Some(old), self.features, errors);
         workload::selector_stays(object, old, errors);
     }
 
@@ -76,7 +79,7 @@ impl RestStrategy for Deployment {
     }
 }
 
-fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn validate(object: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["spec"]));
@@ -84,7 +87,7 @@ fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors) {
     let unreadable = "invalid label selector";
     if let Some(selector) = workload::selector(spec, "deployment", unreadable, &path, errors) {
         workload::template_selected(spec, |labels| selector.matches(&labels), &path, errors);
-        workload::template(spec, old, "ReplicaSet", &path, errors);
+        workload::template(spec, old, "ReplicaSet", features, &path, errors);
     }
     strategy(spec, &path.child("strategy"), errors);
     not_negative(spec, "minReadySeconds", &path, errors);
@@ -141,6 +144,8 @@ mod tests {
     use super::*;
     use crate::check::{created, stored};
 
+    const DEPLOYMENT: Deployment = Deployment { features: Features::NEWEST };
+
     fn deployment(strategy: Value) -> Value {
         json!({"metadata": {"name": "x"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "strategy": strategy,
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}}}})
@@ -148,7 +153,7 @@ mod tests {
 
     #[test]
     fn deployment_gets_the_same_defaults_as_upstream() {
-        let object = stored(&Deployment, deployment(Value::Null));
+        let object = stored(&DEPLOYMENT, deployment(Value::Null));
         let spec = &object["spec"];
         assert_eq!(
             spec["strategy"],
@@ -162,13 +167,13 @@ mod tests {
     #[test]
     fn deployment_with_a_contradictory_or_unknown_strategy_is_rejected() {
         assert_eq!(
-            created(&Deployment, deployment(json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 0}}))),
+            created(&DEPLOYMENT, deployment(json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 0}}))),
             ["spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when `maxSurge` is 0"]
         );
         assert_eq!(
-            created(&Deployment, deployment(json!({"type": "Recreate", "rollingUpdate": {}}))),
+            created(&DEPLOYMENT, deployment(json!({"type": "Recreate", "rollingUpdate": {}}))),
             ["spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'"]
         );
-        assert_eq!(created(&Deployment, deployment(json!({"type": "Other"}))).len(), 1);
+        assert_eq!(created(&DEPLOYMENT, deployment(json!({"type": "Other"}))).len(), 1);
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, go_quote, internal_diff};
+use features::Features;
 use serde_json::Value;
 
 use super::checks::Errors;
@@ -15,7 +16,7 @@ use super::{only_new, pod};
 pub(super) struct EphemeralContainers;
 
 impl SubresourceStrategy for EphemeralContainers {
-    fn validate(&self, pod: &Value, old: &Value, errors: &mut Errors) {
+    fn validate(&self, pod: &Value, old: &Value, features: Features, errors: &mut Errors) {
         if pod::is_static(old) {
             let detail = "static pods do not support ephemeral containers";
             errors.push(FieldError::forbidden(&FieldPath::root(""), detail));
@@ -23,13 +24,14 @@ impl SubresourceStrategy for EphemeralContainers {
         }
         // Also a pod that could not be created any more can be looked into.
         only_new(
-            &pod::Pod,
+            &pod::Pod { features },
             |_, pod, old, errors| {
-                pod_checks::pod(pod, Some(old), errors);
-                annotations::check_update(pod, old, errors);
+                pod_checks::pod(pod, Some(old), features, errors);
+                annotations::check_update(pod, old, features, errors);
             },
             pod,
             old,
+            features,
             errors,
         );
         let path = FieldPath::root("spec.ephemeralContainers");
@@ -60,16 +62,18 @@ mod tests {
     use super::*;
     use crate::RestStrategy;
 
+    const POD: pod::Pod = pod::Pod { features: Features::NEWEST };
+
     fn pod(debuggers: Value) -> Value {
         let mut pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         pod["spec"]["ephemeralContainers"] = debuggers;
-        pod::Pod.default(&mut pod);
+        POD.default(&mut pod);
         pod
     }
 
     fn errors(new: Value, old: Value) -> Vec<String> {
         let mut errors = Errors::new();
-        EphemeralContainers.validate(&pod(new), &pod(old), &mut errors);
+        EphemeralContainers.validate(&pod(new), &pod(old), Features::NEWEST, &mut errors);
         errors.iter().map(ToString::to_string).collect()
     }
 

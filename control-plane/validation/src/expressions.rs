@@ -8,6 +8,7 @@ use std::ops::BitOr;
 use std::sync::Arc;
 
 use cel::{AdmissionVariables, Checked, Environment, Program, Type};
+use features::Features;
 
 /// The type that a CEL expression must evaluate to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +80,7 @@ pub struct CompiledExpression {
 }
 
 /// A compiler for the CEL expressions of one API object. An expression may define a variable that the later expressions can use.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ExpressionCompiler {
     /// Whether CEL expressions may use the variable `params`.
     pub params: bool,
@@ -87,12 +88,14 @@ pub struct ExpressionCompiler {
     pub authorizer: bool,
     /// The names and types of the variables that CEL expressions can read as `variables.NAME`, or `None` if they may not use `variables`.
     pub variables: Option<Vec<(Arc<str>, Type<'static>)>>,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 impl ExpressionCompiler {
     /// Creates a compiler for the match conditions of a webhook.
-    pub fn of_webhook() -> Self {
-        Self { authorizer: true, ..Self::default() }
+    pub fn of_webhook(features: Features) -> Self {
+        Self { params: false, authorizer: true, variables: None, features }
     }
 
     /// Compiles an expression that must evaluate to the `expected` type.
@@ -101,8 +104,10 @@ impl ExpressionCompiler {
     ///
     /// Fails if the expression is invalid or has another type.
     pub fn compile(&self, text: &str, expected: ReturnType) -> Result<CompiledExpression, CompileError> {
-        let mut environment =
-            Environment::admission(AdmissionVariables { params: self.params, authorizer: self.authorizer });
+        let mut environment = Environment::admission(
+            AdmissionVariables { params: self.params, authorizer: self.authorizer },
+            self.features.version(),
+        );
         if let Some(variables) = &self.variables {
             environment = environment.composed(variables);
         }
@@ -166,7 +171,8 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, expected: ReturnType, expect: &str) {
-        let mut expressions = ExpressionCompiler::default();
+        let mut expressions =
+            ExpressionCompiler { params: false, authorizer: false, variables: None, features: Features::NEWEST };
         let _ = expressions.compile_variable("count", "1 + 1");
         let rejection = expressions.compile(text, expected).err();
         assert_eq!(rejection.as_ref().map_or("", CompileError::text), expect, "{text}");
@@ -191,7 +197,7 @@ mod tests {
     #[test]
     fn compiler_records_which_variables_an_expression_reads() {
         let reads = |text: &str| {
-            let compiled = ExpressionCompiler::of_webhook().compile(text, ReturnType::Bool);
+            let compiled = ExpressionCompiler::of_webhook(Features::NEWEST).compile(text, ReturnType::Bool);
             compiled.expect("compiles").reads
         };
         assert_eq!(reads("object.x == 'request'"), UsedVariables::default());

@@ -14,6 +14,7 @@ use api_machinery::{
     FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal, dns_label_errors,
     label_value_errors,
 };
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, label_selector};
@@ -33,7 +34,9 @@ const TEMPLATE_LABELS: [&str; 4] = ["spec", "template", "metadata", "labels"];
 const MANY_COMPLETIONS: i64 = 100_000;
 const HIGH_PARALLELISM: i64 = 10_000;
 
-pub(super) struct Job;
+pub(super) struct Job {
+    pub features: Features,
+}
 
 impl RestStrategy for Job {
     fn default(&self, job: &mut Value) {
@@ -65,7 +68,7 @@ impl RestStrategy for Job {
 
     fn validate_create(&self, job: &Value, errors: &mut Errors) {
         generated_selector(job, true, errors);
-        validate(job, None, errors);
+        validate(job, None, self.features, errors);
         host_names(job, errors);
     }
 
@@ -74,7 +77,7 @@ impl RestStrategy for Job {
         let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
         generated_selector(job, has(UID) && has(NAME), errors);
         let mut of_spec = Errors::new();
-        validate(job, Some(old), &mut of_spec);
+        validate(job, Some(old), self.features, &mut of_spec);
         errors.extend(of_spec.iter().cloned());
         host_names(job, errors);
         // Upstream asks once as for a new job and once as for a changed one.
@@ -212,11 +215,11 @@ fn generated_selector(job: &Value, prefixed: bool, errors: &mut Errors) {
     }
 }
 
-fn validate(job: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn validate(job: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     let spec = job.field(&["spec"]).unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["spec"]));
-    check_spec(spec, old, &path, errors);
+    check_spec(spec, old, features, &path, errors);
     let selector = spec.field(&["selector"]);
     match selector {
         None => errors.push(FieldError::required(&path.child("selector"), "")),

@@ -98,7 +98,10 @@ mod webhook_rules;
 mod webhooks;
 mod workload_checks;
 
+use std::sync::Arc;
+
 use api_machinery::{FieldErrors, Form, ObjectExt, Schema, Timestamp, apply_defaults, decode};
+use features::Features;
 use serde_json::Value;
 
 pub use addresses::canonical_ip_error;
@@ -114,6 +117,8 @@ pub use subresources::{SubresourceStrategy, SubresourceUpdate, copy_field, subre
 pub use webhooks::is_review;
 
 /// The defaulting and validation of one kind. Objects are in the storage version, defaulted by the schema, with well-formed metadata.
+///
+/// A strategy whose rules depend on the Kubernetes version or a feature gate holds the `Features` that [`strategy_for`] gives it.
 pub trait RestStrategy: Send + Sync {
     /// Applies the defaults that the schema cannot express because they depend on other fields. It runs on every object decoded from a
     /// client, after the schema's own defaults.
@@ -145,14 +150,20 @@ pub trait RestStrategy: Send + Sync {
 
     /// Like [`RestStrategy::validate_update`], but tolerates errors that the old object already had, so that other fields can still be
     /// changed. Returns warnings for the user.
-    fn ratchet_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
-        only_new(self, Self::validate_update, object, old, errors);
+    fn ratchet_update(&self, object: &Value, old: &Value, features: Features, errors: &mut FieldErrors) -> Vec<String> {
+        only_new(self, Self::validate_update, object, old, features, errors);
         Vec::new()
     }
 
     /// Validates an update through `/status`, tolerating errors that the old object already had. Returns warnings for the user.
-    fn ratchet_status_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
-        only_new(self, Self::validate_status_update, object, old, errors);
+    fn ratchet_status_update(
+        &self,
+        object: &Value,
+        old: &Value,
+        features: Features,
+        errors: &mut FieldErrors,
+    ) -> Vec<String> {
+        only_new(self, Self::validate_status_update, object, old, features, errors);
         Vec::new()
     }
 
@@ -181,9 +192,10 @@ pub trait RestStrategy: Send + Sync {
 /// Validates an update and adds only the errors that the stored object does not have as well.
 fn only_new<R: RestStrategy + ?Sized>(
     strategy: &R,
-    validate: fn(&R, &Value, &Value, &mut FieldErrors),
+    validate: impl Fn(&R, &Value, &Value, &mut FieldErrors),
     object: &Value,
     old: &Value,
+    features: Features,
     errors: &mut FieldErrors,
 ) {
     let found = |object: &Value, old: &Value| {
@@ -195,7 +207,7 @@ fn only_new<R: RestStrategy + ?Sized>(
         return;
     }
     // The stored object may be older than some defaults, and than what decoding adds.
-    let mut old = decoded(old);
+    let mut old = decoded(old, features);
     strategy.default(&mut old);
     let known = found(&old, &old);
     let found = found(object, &old);
@@ -204,8 +216,8 @@ fn only_new<R: RestStrategy + ?Sized>(
 
 /// Decodes a stored object and applies the defaults as this version of Xebec does for a new object, so that equivalent objects compare
 /// equal.
-fn decoded(object: &Value) -> Value {
-    let schema = Schema::global();
+fn decoded(object: &Value, features: Features) -> Value {
+    let schema = Schema::of(features.version());
     let version = object.api_version();
     let (group, version) = version.rsplit_once('/').unwrap_or(("", version));
     let id = schema.kind(group, version, object.kind());
@@ -223,8 +235,8 @@ struct DefaultStrategy;
 
 impl RestStrategy for DefaultStrategy {}
 
-/// An entry in the table of strategies: group, kind and strategy.
-type Row = (&'static str, &'static str, &'static dyn RestStrategy);
+/// An entry in the table of strategies: group, kind and the constructor of the strategy.
+type Row = (&'static str, &'static str, fn(Features) -> Arc<dyn RestStrategy>);
 
 const CORE: &str = "";
 const APPS: &str = "apps";
@@ -236,76 +248,87 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const RESOURCE: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
-/// The kinds that have their own validation strategy. Each row holds the API group, the kind and the strategy.
+/// The kinds that have their own validation strategy.
 const TABLE: &[Row] = &[
-    (CORE, "ConfigMap", &config_map::ConfigMap),
-    (CORE, "Endpoints", &endpoints::Endpoints),
-    (CORE, "Event", &event::Event),
-    ("events.k8s.io", "Event", &event::StrictEvent),
-    (CORE, "LimitRange", &limit_range::LimitRange),
-    (CORE, "Namespace", &namespace::Namespace),
-    (CORE, "Node", &node::Node),
-    (CORE, "PersistentVolume", &persistent_volume::PersistentVolume),
-    (CORE, "PersistentVolumeClaim", &persistent_volume_claim::PersistentVolumeClaim),
-    (CORE, "Pod", &pod::Pod),
-    (CORE, "PodTemplate", &pod::PodTemplate),
-    (CORE, "ReplicationController", &replica_set::ReplicationController),
-    (CORE, "ResourceQuota", &resource_quota::ResourceQuota),
-    (CORE, "Secret", &secret::Secret),
-    (CORE, "Service", &service::Service),
-    (CORE, "ServiceAccount", &service_account::ServiceAccount),
-    (APPS, "DaemonSet", &daemon_set::DaemonSet),
-    (APPS, "Deployment", &deployment::Deployment),
-    (APPS, "ControllerRevision", &controller_revision::ControllerRevision),
-    (APPS, "ReplicaSet", &replica_set::ReplicaSet),
-    (APPS, "StatefulSet", &stateful_set::StatefulSet),
-    ("autoscaling", "HorizontalPodAutoscaler", &autoscaling::HorizontalPodAutoscaler),
-    ("batch", "CronJob", &cron_job::CronJob),
-    ("batch", "Job", &job::Job),
-    (CERTIFICATES, "CertificateSigningRequest", &certificate_signing_request::CertificateSigningRequest),
-    (CERTIFICATES, "ClusterTrustBundle", &cluster_trust_bundle::ClusterTrustBundle),
-    (CERTIFICATES, "PodCertificateRequest", &pod_certificate_request::PodCertificateRequest),
-    ("storagemigration.k8s.io", "StorageVersionMigration", &storage_version_migration::StorageVersionMigration),
-    ("coordination.k8s.io", "Lease", &lease::Lease),
-    ("discovery.k8s.io", "EndpointSlice", &endpoint_slice::EndpointSlice),
-    (FLOWCONTROL, "FlowSchema", &flow_schema::FlowSchema),
-    (FLOWCONTROL, "PriorityLevelConfiguration", &priority_level::PriorityLevel),
-    (NETWORKING, "IPAddress", &ip_address::IpAddress),
-    (NETWORKING, "Ingress", &ingress::Ingress),
-    (NETWORKING, "IngressClass", &ingress_class::IngressClass),
-    (NETWORKING, "NetworkPolicy", &network_policy::NetworkPolicy),
-    (NETWORKING, "ServiceCIDR", &service_cidr::ServiceCidr),
-    ("node.k8s.io", "RuntimeClass", &runtime_class::RuntimeClass),
-    ("policy", "PodDisruptionBudget", &pod_disruption_budget::PodDisruptionBudget),
-    (RBAC, "ClusterRole", &role::Role { namespaced: false }),
-    (RBAC, "ClusterRoleBinding", &role_binding::RoleBinding { namespaced: false }),
-    (RBAC, "Role", &role::Role { namespaced: true }),
-    (RBAC, "RoleBinding", &role_binding::RoleBinding { namespaced: true }),
-    ("scheduling.k8s.io", "PriorityClass", &priority_class::PriorityClass),
-    (RESOURCE, "DeviceClass", &devices::DeviceClass),
-    (RESOURCE, "DeviceTaintRule", &devices::DeviceTaintRule),
-    (RESOURCE, "ResourceClaim", &devices::ResourceClaim),
-    (RESOURCE, "ResourceClaimTemplate", &devices::ResourceClaimTemplate),
-    (RESOURCE, "ResourceSlice", &devices::ResourceSlice),
-    (STORAGE, "CSIDriver", &csi_driver::CsiDriver),
-    (STORAGE, "CSINode", &csi::CsiNode),
-    (STORAGE, "CSIStorageCapacity", &csi::CsiStorageCapacity),
-    (STORAGE, "StorageClass", &storage_class::StorageClass),
-    (STORAGE, "VolumeAttachment", &volume_attachment::VolumeAttachment),
-    (STORAGE, "VolumeAttributesClass", &storage_class::VolumeAttributesClass),
-    (ADMISSION, "MutatingAdmissionPolicy", &admission_policy::Policy { mutating: true }),
-    (ADMISSION, "MutatingAdmissionPolicyBinding", &admission_policy::PolicyBinding { mutating: true }),
-    (ADMISSION, "MutatingWebhookConfiguration", &webhooks::Webhooks { mutating: true }),
-    (ADMISSION, "ValidatingAdmissionPolicy", &admission_policy::Policy { mutating: false }),
-    (ADMISSION, "ValidatingAdmissionPolicyBinding", &admission_policy::PolicyBinding { mutating: false }),
-    (ADMISSION, "ValidatingWebhookConfiguration", &webhooks::Webhooks { mutating: false }),
-    ("apiextensions.k8s.io", "CustomResourceDefinition", &crd::CustomResourceDefinition),
-    ("apiregistration.k8s.io", "APIService", &api_service::ApiService),
+    (CORE, "ConfigMap", |_| Arc::new(config_map::ConfigMap)),
+    (CORE, "Endpoints", |_| Arc::new(endpoints::Endpoints)),
+    (CORE, "Event", |_| Arc::new(event::Event)),
+    ("events.k8s.io", "Event", |_| Arc::new(event::StrictEvent)),
+    (CORE, "LimitRange", |_| Arc::new(limit_range::LimitRange)),
+    (CORE, "Namespace", |_| Arc::new(namespace::Namespace)),
+    (CORE, "Node", |features| Arc::new(node::Node { features })),
+    (CORE, "PersistentVolume", |_| Arc::new(persistent_volume::PersistentVolume)),
+    (CORE, "PersistentVolumeClaim", |_| Arc::new(persistent_volume_claim::PersistentVolumeClaim)),
+    (CORE, "Pod", |features| Arc::new(pod::Pod { features })),
+    (CORE, "PodTemplate", |features| Arc::new(pod::PodTemplate { features })),
+    (CORE, "ReplicationController", |features| Arc::new(replica_set::ReplicationController { features })),
+    (CORE, "ResourceQuota", |_| Arc::new(resource_quota::ResourceQuota)),
+    (CORE, "Secret", |_| Arc::new(secret::Secret)),
+    (CORE, "Service", |_| Arc::new(service::Service)),
+    (CORE, "ServiceAccount", |_| Arc::new(service_account::ServiceAccount)),
+    (APPS, "DaemonSet", |features| Arc::new(daemon_set::DaemonSet { features })),
+    (APPS, "Deployment", |features| Arc::new(deployment::Deployment { features })),
+    (APPS, "ControllerRevision", |_| Arc::new(controller_revision::ControllerRevision)),
+    (APPS, "ReplicaSet", |features| Arc::new(replica_set::ReplicaSet { features })),
+    (APPS, "StatefulSet", |features| Arc::new(stateful_set::StatefulSet { features })),
+    ("autoscaling", "HorizontalPodAutoscaler", |features| Arc::new(autoscaling::HorizontalPodAutoscaler { features })),
+    ("batch", "CronJob", |features| Arc::new(cron_job::CronJob { features })),
+    ("batch", "Job", |features| Arc::new(job::Job { features })),
+    (CERTIFICATES, "CertificateSigningRequest", |_| Arc::new(certificate_signing_request::CertificateSigningRequest)),
+    (CERTIFICATES, "ClusterTrustBundle", |_| Arc::new(cluster_trust_bundle::ClusterTrustBundle)),
+    (CERTIFICATES, "PodCertificateRequest", |_| Arc::new(pod_certificate_request::PodCertificateRequest)),
+    ("storagemigration.k8s.io", "StorageVersionMigration", |_| {
+        Arc::new(storage_version_migration::StorageVersionMigration)
+    }),
+    ("coordination.k8s.io", "Lease", |_| Arc::new(lease::Lease)),
+    ("discovery.k8s.io", "EndpointSlice", |_| Arc::new(endpoint_slice::EndpointSlice)),
+    (FLOWCONTROL, "FlowSchema", |_| Arc::new(flow_schema::FlowSchema)),
+    (FLOWCONTROL, "PriorityLevelConfiguration", |_| Arc::new(priority_level::PriorityLevel)),
+    (NETWORKING, "IPAddress", |_| Arc::new(ip_address::IpAddress)),
+    (NETWORKING, "Ingress", |_| Arc::new(ingress::Ingress)),
+    (NETWORKING, "IngressClass", |_| Arc::new(ingress_class::IngressClass)),
+    (NETWORKING, "NetworkPolicy", |_| Arc::new(network_policy::NetworkPolicy)),
+    (NETWORKING, "ServiceCIDR", |_| Arc::new(service_cidr::ServiceCidr)),
+    ("node.k8s.io", "RuntimeClass", |_| Arc::new(runtime_class::RuntimeClass)),
+    ("policy", "PodDisruptionBudget", |_| Arc::new(pod_disruption_budget::PodDisruptionBudget)),
+    (RBAC, "ClusterRole", |_| Arc::new(role::Role { namespaced: false })),
+    (RBAC, "ClusterRoleBinding", |_| Arc::new(role_binding::RoleBinding { namespaced: false })),
+    (RBAC, "Role", |_| Arc::new(role::Role { namespaced: true })),
+    (RBAC, "RoleBinding", |_| Arc::new(role_binding::RoleBinding { namespaced: true })),
+    ("scheduling.k8s.io", "PriorityClass", |_| Arc::new(priority_class::PriorityClass)),
+    (RESOURCE, "DeviceClass", |features| Arc::new(devices::DeviceClass { features })),
+    (RESOURCE, "DeviceTaintRule", |_| Arc::new(devices::DeviceTaintRule)),
+    (RESOURCE, "ResourceClaim", |features| Arc::new(devices::ResourceClaim { features })),
+    (RESOURCE, "ResourceClaimTemplate", |features| Arc::new(devices::ResourceClaimTemplate { features })),
+    (RESOURCE, "ResourceSlice", |features| Arc::new(devices::ResourceSlice { features })),
+    (STORAGE, "CSIDriver", |features| Arc::new(csi_driver::CsiDriver { features })),
+    (STORAGE, "CSINode", |_| Arc::new(csi::CsiNode)),
+    (STORAGE, "CSIStorageCapacity", |_| Arc::new(csi::CsiStorageCapacity)),
+    (STORAGE, "StorageClass", |_| Arc::new(storage_class::StorageClass)),
+    (STORAGE, "VolumeAttachment", |features| Arc::new(volume_attachment::VolumeAttachment { features })),
+    (STORAGE, "VolumeAttributesClass", |_| Arc::new(storage_class::VolumeAttributesClass)),
+    (ADMISSION, "MutatingAdmissionPolicy", |features| Arc::new(admission_policy::Policy { mutating: true, features })),
+    (ADMISSION, "MutatingAdmissionPolicyBinding", |_| Arc::new(admission_policy::PolicyBinding { mutating: true })),
+    (ADMISSION, "MutatingWebhookConfiguration", |features| Arc::new(webhooks::Webhooks { mutating: true, features })),
+    (ADMISSION, "ValidatingAdmissionPolicy", |features| {
+        Arc::new(admission_policy::Policy { mutating: false, features })
+    }),
+    (ADMISSION, "ValidatingAdmissionPolicyBinding", |_| Arc::new(admission_policy::PolicyBinding { mutating: false })),
+    (ADMISSION, "ValidatingWebhookConfiguration", |features| {
+        Arc::new(webhooks::Webhooks { mutating: false, features })
+    }),
+    ("apiextensions.k8s.io", "CustomResourceDefinition", |features| {
+        Arc::new(crd::CustomResourceDefinition { features })
+    }),
+    ("apiregistration.k8s.io", "APIService", |_| Arc::new(api_service::ApiService)),
 ];
 
 /// Returns the REST strategy of a kind, or the default strategy if the kind has none of its own.
-pub fn strategy_for(group: &str, kind: &str) -> &'static dyn RestStrategy {
-    TABLE.iter().find(|(g, k, _)| *g == group && *k == kind).map_or(&DefaultStrategy, |(_, _, strategy)| *strategy)
+pub fn strategy_for(group: &str, kind: &str, features: Features) -> Arc<dyn RestStrategy> {
+    match TABLE.iter().find(|(g, k, _)| *g == group && *k == kind) {
+        Some((_, _, new)) => new(features),
+        None => Arc::new(DefaultStrategy),
+    }
 }
 
 #[cfg(test)]
@@ -337,13 +360,13 @@ mod tests {
         let source = json!({"kind": "PersistentVolumeClaim", "name": "a"});
         let old = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "b"}, "spec": {
             "accessModes": ["ReadWriteOnce"], "dataSource": source, "resources": {"requests": {"storage": "1Gi"}}}});
-        let strategy = strategy_for(CORE, "PersistentVolumeClaim");
-        let mut new = decoded(&old);
+        let strategy = strategy_for(CORE, "PersistentVolumeClaim", Features::NEWEST);
+        let mut new = decoded(&old, Features::NEWEST);
         assert_ne!(new["spec"]["dataSource"], source);
         strategy.default(&mut new);
         strategy.prepare_update(&mut new, &old);
         let mut errors = FieldErrors::new();
-        strategy.ratchet_update(&new, &old, &mut errors);
+        strategy.ratchet_update(&new, &old, Features::NEWEST, &mut errors);
         assert!(errors.is_empty(), "{errors:?}");
     }
 

@@ -3,6 +3,7 @@
 //! Upstream: `pkg/registry/core/namespace`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, qualified_name_errors};
+use features::Features;
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -67,7 +68,7 @@ impl RestStrategy for Namespace {
 pub(super) struct Finalize;
 
 impl SubresourceStrategy for Finalize {
-    fn validate(&self, namespace: &Value, _old: &Value, errors: &mut Errors) {
+    fn validate(&self, namespace: &Value, _old: &Value, _: Features, errors: &mut Errors) {
         let list = FieldPath::root("spec.finalizers");
         for (i, finalizer) in namespace.list(&["spec", "finalizers"]).iter().enumerate() {
             finalizer_name(finalizer, &list.index(i), errors);

@@ -4,9 +4,8 @@
 
 use std::collections::HashSet;
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, go_quote};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::RestStrategy;
@@ -17,7 +16,9 @@ use super::resources::resource_amount;
 use super::taints::taints;
 use super::values::{fill, get_mut};
 
-pub(super) struct Node;
+pub(super) struct Node {
+    pub features: Features,
+}
 
 impl RestStrategy for Node {
     fn default(&self, object: &mut Value) {
@@ -57,18 +58,18 @@ impl RestStrategy for Node {
             let path = FieldPath::root("metadata.nodeSwapStatus.capacity");
             errors.push(FieldError::invalid(&path, swap, "must be greater than zero"));
         }
-        features(object, errors);
+        declared_features(object, errors);
         networks(object.list(&["spec", "podCIDRs"]), errors);
     }
 
     /// Validates an update of a node. Like upstream, it reports some errors twice: once for the new node, and once for the change.
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
-        change(object, old, errors);
+        change(object, old, self.features, errors);
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        change(object, old, errors);
+        change(object, old, self.features, errors);
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -104,10 +105,10 @@ fn first_network(spec: &mut Value) {
 }
 
 /// Validates an update of a Node against the rules that apply to all updates, including those of its status alone.
-fn change(object: &Value, old: &Value, errors: &mut Errors) {
+fn change(object: &Value, old: &Value, features: Features, errors: &mut Errors) {
     annotations(object, errors);
     amounts(object, errors);
-    features(object, errors);
+    declared_features(object, errors);
     let list = FieldPath::root("status.addresses");
     let mut seen = HashSet::new();
     for (i, address) in object.list(&["status", "addresses"]).iter().enumerate() {
@@ -119,7 +120,7 @@ fn change(object: &Value, old: &Value, errors: &mut Errors) {
     let spec = FieldPath::root("spec");
     let cidrs = |object: &Value| object.list(&["spec", "podCIDRs"]).to_vec();
     let (new, before) = (cidrs(object), cidrs(old));
-    let is_cleared = new.is_empty() && !before.is_empty() && since(KubernetesVersion::V1_37);
+    let is_cleared = new.is_empty() && !before.is_empty() && features.since(KubernetesVersion::V1_37);
     if is_cleared {
         let why = "field cannot be cleared once set";
         errors.push(FieldError::invalid(&spec.child("podCIDRs"), Value::Null, why));
@@ -163,7 +164,7 @@ fn amounts(object: &Value, errors: &mut Errors) {
 }
 
 /// Validates the features that a node declares. Their names must be sorted and unique.
-fn features(object: &Value, errors: &mut Errors) {
+fn declared_features(object: &Value, errors: &mut Errors) {
     let list = FieldPath::root("status.declaredFeatures");
     let names = object.list(&["status", "declaredFeatures"]).iter();
     let mut before: Option<&str> = None;
@@ -222,6 +223,8 @@ mod tests {
     use super::*;
     use crate::check::{created, stored, updated};
 
+    const NODE: Node = Node { features: Features::NEWEST };
+
     #[test]
     fn node_validation_errors_match_upstream() {
         let taint = json!({"key": "a", "effect": "NoSchedule"});
@@ -247,7 +250,7 @@ mod tests {
                 "status.declaredFeatures[1]: Invalid value: \"A/b\": list must be sorted alphabetically",
             ),
         ] {
-            assert_eq!(created(&Node, object).concat(), expected);
+            assert_eq!(created(&NODE, object).concat(), expected);
         }
     }
 
@@ -258,16 +261,16 @@ mod tests {
             (json!({"podCIDRs": ["a", "b"]}), json!({"podCIDR": "a", "podCIDRs": ["a", "b"]})),
             (json!({"podCIDR": "a", "podCIDRs": ["b", "c"]}), json!({"podCIDR": "a", "podCIDRs": ["a"]})),
         ] {
-            assert_eq!(stored(&Node, json!({"spec": spec}))["spec"], expected);
+            assert_eq!(stored(&NODE, json!({"spec": spec}))["spec"], expected);
         }
     }
 
     #[test]
     fn node_pod_cidr_and_provider_id_are_immutable_once_set() {
         let old = json!({"spec": {"podCIDR": "10.0.0.0/24", "providerID": "a"}});
-        assert_eq!(updated(&Node, old.clone(), &old), [""; 0]);
+        assert_eq!(updated(&NODE, old.clone(), &old), [""; 0]);
         assert_eq!(
-            updated(&Node, json!({"spec": {"podCIDR": "10.1.0.0/24"}}), &old),
+            updated(&NODE, json!({"spec": {"podCIDR": "10.1.0.0/24"}}), &old),
             [
                 "spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid",
                 "spec.providerID: Forbidden: node updates may not change providerID except from \"\" to valid",

@@ -8,18 +8,20 @@ mod update;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, dns_label_errors};
 use component_helpers::compute_pod_qos;
-use features::Gate;
+use features::{Features, Gate};
 use serde_json::{Value, json};
 
 use super::checks::Errors;
 use super::pod_checks::{annotations, profiles};
 use super::{RestStrategy, only_new, pod_checks, pod_defaults, pod_warnings};
 
-pub(super) struct Pod;
+pub(super) struct Pod {
+    pub features: Features,
+}
 
 impl RestStrategy for Pod {
     fn default(&self, pod: &mut Value) {
-        pod_defaults::pod(pod);
+        pod_defaults::pod(pod, self.features);
     }
 
     fn prepare_warnings(&self, pod: &Value) -> Vec<String> {
@@ -31,10 +33,10 @@ impl RestStrategy for Pod {
             // Admission chose the account after the defaults were set.
             pod_defaults::mirror_service_account(spec);
         }
-        pod_defaults::default_pod_level_resources(pod);
+        pod_defaults::default_pod_level_resources(pod, self.features);
         // Who says the class gets it, as upstream has it.
         let class = match pod.text(&["status", "qosClass"]) {
-            "" => compute_pod_qos(pod).as_str().to_owned(),
+            "" => compute_pod_qos(pod, self.features).as_str().to_owned(),
             stated => stated.to_owned(),
         };
         pod.set(&["status"], json!({"phase": "Pending", "qosClass": class}));
@@ -44,15 +46,15 @@ impl RestStrategy for Pod {
     }
 
     fn prepare_update(&self, pod: &mut Value, old: &Value) {
-        keep_pod_level_resources(pod, old);
+        keep_pod_level_resources(pod, old, self.features);
     }
 
     fn prepare_status_update(&self, pod: &mut Value, old: &Value, _now: Timestamp) {
-        status::complete(pod, old);
+        status::complete(pod, old, self.features);
     }
 
     fn validate_create(&self, pod: &Value, errors: &mut Errors) {
-        pod_checks::pod(pod, None, errors);
+        pod_checks::pod(pod, None, self.features, errors);
         let path = FieldPath::root("spec");
         if !pod.list(&["spec", "ephemeralContainers"]).is_empty() {
             let path = path.child("ephemeralContainers");
@@ -67,15 +69,15 @@ impl RestStrategy for Pod {
     }
 
     fn validate_update(&self, pod: &Value, old: &Value, errors: &mut Errors) {
-        pod_checks::pod(pod, Some(old), errors);
-        annotations::check_update(pod, old, errors);
+        pod_checks::pod(pod, Some(old), self.features, errors);
+        annotations::check_update(pod, old, self.features, errors);
         let [spec, old] = [pod, old].map(|pod| pod.field(&["spec"]).unwrap_or(&Value::Null));
         update::check(spec, old, errors);
     }
 
     fn validate_status_update(&self, pod: &Value, old: &Value, errors: &mut Errors) {
-        annotations::check_update(pod, old, errors);
-        status::check(pod, old, errors);
+        annotations::check_update(pod, old, self.features, errors);
+        status::check(pod, old, self.features, errors);
     }
 
     fn warnings(&self, pod: &Value, old: Option<&Value>) -> Vec<String> {
@@ -96,17 +98,17 @@ impl RestStrategy for Pod {
         warnings
     }
 
-    fn ratchet_status_update(&self, pod: &Value, old: &Value, errors: &mut Errors) -> Vec<String> {
-        only_new(self, Self::validate_status_update, pod, old, errors);
+    fn ratchet_status_update(&self, pod: &Value, old: &Value, features: Features, errors: &mut Errors) -> Vec<String> {
+        only_new(self, Self::validate_status_update, pod, old, features, errors);
         status::warnings(pod)
     }
 }
 
 /// Copies the pod-level `spec.resources` from the `old` pod if the updated `pod` lacks it. Older clients omit the field because they do not
 /// know it.
-pub(super) fn keep_pod_level_resources(pod: &mut Value, old: &Value) {
+pub(super) fn keep_pod_level_resources(pod: &mut Value, old: &Value, features: Features) {
     if let Some(resources) = old.field(&["spec", "resources"])
-        && features::enabled(Gate::PodLevelResourcesFixDefaulting)
+        && features.enabled(Gate::PodLevelResourcesFixDefaulting)
     {
         pod.set_default(&["spec", "resources"], resources.clone());
     }
@@ -118,7 +120,9 @@ pub(super) fn is_static(pod: &Value) -> bool {
     pod.field(&["metadata", "annotations", annotation]).is_some()
 }
 
-pub(super) struct PodTemplate;
+pub(super) struct PodTemplate {
+    pub features: Features,
+}
 
 impl RestStrategy for PodTemplate {
     fn default(&self, object: &mut Value) {
@@ -127,12 +131,12 @@ impl RestStrategy for PodTemplate {
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let template = object.field(&["template"]).unwrap_or(&Value::Null);
-        pod_checks::template(template, None, &FieldPath::root("template"), errors);
+        pod_checks::template(template, None, self.features, &FieldPath::root("template"), errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         let [template, old] = [object, old].map(|object| object.field(&["template"]).unwrap_or(&Value::Null));
-        pod_checks::template(template, Some(old), &FieldPath::root("template"), errors);
+        pod_checks::template(template, Some(old), self.features, &FieldPath::root("template"), errors);
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
@@ -150,6 +154,8 @@ mod tests {
     use super::*;
     use crate::check::{created, updated};
 
+    const POD: Pod = Pod { features: Features::NEWEST };
+
     fn pod(spec: Value) -> Value {
         json!({"metadata": {"name": "web"}, "spec": spec})
     }
@@ -161,7 +167,7 @@ mod tests {
             "ports": [{"name": "http", "containerPort": 80}],
             "env": [{"name": "E", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]}],
             "volumes": [{"name": "v", "configMap": {"name": "c"}}]});
-        assert_eq!(created(&Pod, pod(spec)), [""; 0]);
+        assert_eq!(created(&POD, pod(spec)), [""; 0]);
     }
 
     #[test]
@@ -205,7 +211,7 @@ mod tests {
                 vec!["spec.containers[0].livenessProbe: Required value: must specify a handler type"],
             ),
         ] {
-            assert_eq!(created(&Pod, pod(spec)), expected);
+            assert_eq!(created(&POD, pod(spec)), expected);
         }
     }
 
@@ -213,13 +219,13 @@ mod tests {
     fn pod_update_can_change_only_images_and_a_few_other_fields() {
         let old = pod(json!({"containers": [{"name": "a", "image": "i:1"}]}));
         let image = pod(json!({"containers": [{"name": "a", "image": "i:2"}]}));
-        assert_eq!(updated(&Pod, image, &old), [""; 0]);
+        assert_eq!(updated(&POD, image, &old), [""; 0]);
         let command = pod(json!({"containers": [{"name": "a", "image": "i:1", "command": ["x"]}]}));
-        let errors = updated(&Pod, command, &old);
+        let errors = updated(&POD, command, &old);
         assert!(errors[0].starts_with("spec: Forbidden: pod updates may not change fields other than"), "{errors:?}");
         let more = pod(json!({"containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "i"}]}));
         assert_eq!(
-            updated(&Pod, more, &old),
+            updated(&POD, more, &old),
             ["spec.containers: Forbidden: pod updates may not add or remove containers"]
         );
     }
@@ -234,10 +240,10 @@ mod tests {
         let mut new = status(json!({"running": {}}));
         new["status"]["podIP"] = "10.0.0.1".into();
         new.remove_field(&["status", "qosClass"]);
-        Pod.prepare_status_update(&mut new, &old, Timestamp::UNIX_EPOCH);
+        POD.prepare_status_update(&mut new, &old, Timestamp::UNIX_EPOCH);
         assert_eq!(new["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]));
         let mut errors = Errors::new();
-        Pod.validate_status_update(&new, &old, &mut errors);
+        POD.validate_status_update(&new, &old, &mut errors);
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,

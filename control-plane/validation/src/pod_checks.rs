@@ -29,6 +29,7 @@ mod volumes;
 mod windows;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
+use features::Features;
 use serde_json::Value;
 
 use super::checks::{self, Errors, one_of, one_of_if_set};
@@ -39,13 +40,19 @@ use context::PodContext;
 pub(super) use context::each_container;
 
 /// Validates the pod template of an object. `old` is the template that an update replaces.
-pub(super) fn template(template: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn template(
+    template: &Value,
+    old: Option<&Value>,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     checks::labels(template.labels(), &path.child("labels"), errors);
     let annotations_path = path.child("annotations");
     annotations::annotation_keys(template, &annotations_path, errors);
-    annotations::check(template, &annotations_path, errors);
+    annotations::check(template, features, &annotations_path, errors);
     let path = path.child("spec");
-    spec(PodContext::of(template, false, old), &path, errors);
+    spec(PodContext::of(template, false, old, features), &path, errors);
     profiles::agree(template, &path, errors);
     if !template.list(&["spec", "ephemeralContainers"]).is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
@@ -55,11 +62,11 @@ pub(super) fn template(template: &Value, old: Option<&Value>, path: &FieldPath<'
 }
 
 /// Validates a pod's annotations and spec, for any kind of write. `old` is the pod before an update.
-pub(super) fn pod(pod: &Value, old: Option<&Value>, errors: &mut Errors) {
+pub(super) fn pod(pod: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let metadata = FieldPath::root("metadata");
-    annotations::check(pod, &metadata.child("annotations"), errors);
+    annotations::check(pod, features, &metadata.child("annotations"), errors);
     let path = FieldPath::root("spec");
-    let pod_context = PodContext::of(pod, true, old);
+    let pod_context = PodContext::of(pod, true, old, features);
     let own = pod_context.spec;
     spec(pod_context, &path, errors);
     tokens_of_nobody(own, &path.child("volumes"), errors);

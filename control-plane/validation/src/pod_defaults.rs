@@ -4,7 +4,7 @@
 
 use api_machinery::{ObjectExt, ObjectMutExt, Quantity};
 use component_helpers::resource::{Field, Options, aggregate_containers, is_pod_level, quantities};
-use features::Gate;
+use features::{Features, Gate};
 use serde_json::{Map, Value, json};
 
 use super::image_name::is_latest;
@@ -45,7 +45,7 @@ pub(super) fn pod_spec(spec: &mut Value) {
 }
 
 /// Applies the defaults of a pod, which are more than those of a template.
-pub(super) fn pod(pod: &mut Value) {
+pub(super) fn pod(pod: &mut Value, features: Features) {
     drop_old_annotations(pod);
     let Some(spec) = map_in(pod, "spec") else {
         return;
@@ -66,7 +66,7 @@ pub(super) fn pod(pod: &mut Value) {
         }
     }
     fill(spec, "enableServiceLinks", true);
-    whole_pod(pod, Moment::Decoding);
+    whole_pod(pod, Moment::Decoding, features);
 }
 
 /// Removes the obsolete annotations in which init containers used to be declared, so that readers of a pod do not see its init containers
@@ -94,14 +94,14 @@ enum Moment {
 
 /// Sets the defaults of the pod-level resources of a new or resized pod. Call it once the pod's containers no longer change. It does
 /// nothing if the gate `PodLevelResourcesFixDefaulting` is off, because the defaults were then set when the pod was decoded.
-pub fn default_pod_level_resources(pod: &mut Value) {
-    whole_pod(pod, Moment::Creation);
+pub fn default_pod_level_resources(pod: &mut Value, features: Features) {
+    whole_pod(pod, Moment::Creation, features);
 }
 
 /// Applies the defaults of a pod's `spec.resources`. Missing requests are derived from the containers' requests and the pod's limits, and
 /// missing limits from the containers' limits. With the feature gate `PodLevelResourcesFixDefaulting` this happens when the pod is created,
 /// and without it when the pod is decoded. At any other `moment` the function does nothing.
-fn whole_pod(pod: &mut Value, moment: Moment) {
+fn whole_pod(pod: &mut Value, moment: Moment, features: Features) {
     let of = |pod: &'_ Value, list: &str| quantities(pod.field(&["spec", "resources", list]));
     let mut requests = of(pod, "requests");
     let mut limits = of(pod, "limits");
@@ -109,7 +109,7 @@ fn whole_pod(pod: &mut Value, moment: Moment) {
         return;
     }
     let is_creation = moment == Moment::Creation;
-    if is_creation != features::enabled(Gate::PodLevelResourcesFixDefaulting) {
+    if is_creation != features.enabled(Gate::PodLevelResourcesFixDefaulting) {
         return;
     }
     let container_limits = || aggregate_containers(pod, Field::Limits, Options::default());
@@ -231,6 +231,9 @@ pub(super) fn pull_policy(image: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+
+    use features::KubernetesVersion;
+
     use super::*;
 
     #[test]
@@ -246,7 +249,7 @@ mod tests {
     fn pod_level_requests_are_defaulted_from_containers_and_limits() {
         let mut object = json!({"spec": {"resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]}});
-        whole_pod(&mut object, Moment::Decoding);
+        whole_pod(&mut object, Moment::Decoding, Features::of(KubernetesVersion::V1_36));
         let expect = json!({"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}});
         assert_eq!(object["spec"]["resources"], expect);
     }
@@ -258,7 +261,7 @@ mod tests {
             "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}},
             "env": [{"name": "E", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
             "livenessProbe": {"httpGet": {"port": 80}, "periodSeconds": 3}}]}});
-        pod(&mut object);
+        pod(&mut object, Features::NEWEST);
         assert_eq!(
             object["spec"],
             json!({
@@ -278,14 +281,14 @@ mod tests {
 
     #[test]
     fn pod_level_resources_are_defaulted_at_creation_not_decoding_if_the_gate_is_on() {
-        features::set(features::current().with(Gate::PodLevelResourcesFixDefaulting, true));
+        let features = Features::NEWEST.with(Gate::PodLevelResourcesFixDefaulting, true);
         let container = |limits: Value| json!({"name": "c", "resources": {"limits": limits}});
         let stated = json!({"requests": {"cpu": "3"}});
         let containers = [json!({"cpu": "1", "memory": "1Gi"}), json!({"cpu": "1"})].map(container);
         let mut object = json!({"spec": {"resources": stated, "containers": containers}});
-        pod(&mut object);
+        pod(&mut object, features);
         assert_eq!(object["spec"]["resources"], stated);
-        default_pod_level_resources(&mut object);
+        default_pod_level_resources(&mut object, features);
         let expect = json!({"requests": {"cpu": "3", "memory": "1Gi"}, "limits": {"cpu": "3"}});
         assert_eq!(object["spec"]["resources"], expect);
     }

@@ -2,9 +2,8 @@
 //!
 //! Upstream: `pkg/registry/apps/replicaset`.
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::{Map, Value, json};
 
 use super::checks::{Errors, not_negative};
@@ -22,7 +21,9 @@ const COUNTS: [&str; 6] = [
 ];
 const PARTS: [&str; 3] = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
 
-pub(super) struct ReplicaSet;
+pub(super) struct ReplicaSet {
+    pub features: Features,
+}
 
 impl RestStrategy for ReplicaSet {
     fn default(&self, object: &mut Value) {
@@ -37,11 +38,11 @@ impl RestStrategy for ReplicaSet {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        replica_set(object, None, errors);
+        replica_set(object, None, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        replica_set(object, Some(old), errors);
+        replica_set(object, Some(old), self.features, errors);
         workload::selector_stays(object, old, errors);
     }
 
@@ -55,7 +56,7 @@ impl RestStrategy for ReplicaSet {
     }
 }
 
-fn replica_set(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn replica_set(object: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["spec"]));
@@ -65,11 +66,13 @@ fn replica_set(object: &Value, old: Option<&Value>, errors: &mut Errors) {
     // Upstream's message names the deployment here too.
     if let Some(selector) = workload::selector(spec, "deployment", unreadable, &path, errors) {
         workload::template_selected(spec, |labels| selector.matches(&labels), &path, errors);
-        workload::template(spec, old, "ReplicaSet", &path, errors);
+        workload::template(spec, old, "ReplicaSet", features, &path, errors);
     }
 }
 
-pub(super) struct ReplicationController;
+pub(super) struct ReplicationController {
+    pub features: Features,
+}
 
 impl RestStrategy for ReplicationController {
     fn default(&self, object: &mut Value) {
@@ -99,11 +102,11 @@ impl RestStrategy for ReplicationController {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        replication_controller(object, None, errors);
+        replication_controller(object, None, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        replication_controller(object, Some(old), errors);
+        replication_controller(object, Some(old), self.features, errors);
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value, errors: &mut Errors) {
@@ -114,7 +117,7 @@ impl RestStrategy for ReplicationController {
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         // Earlier versions warn of what the template was before a change, not of what it is.
         let before = old.and_then(|old| old.field(&["spec", "template"]));
-        let before = before.filter(|_| !since(KubernetesVersion::V1_37));
+        let before = before.filter(|_| !self.features.since(KubernetesVersion::V1_37));
         match before.filter(|_| old.is_some_and(|old| old.generation() != object.generation())) {
             Some(before) => pod_warnings::template(before, &FieldPath::root("spec.template")),
             None => workload::warnings(object, old),
@@ -122,7 +125,7 @@ impl RestStrategy for ReplicationController {
     }
 }
 
-fn replication_controller(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn replication_controller(object: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["spec"]));
@@ -143,13 +146,17 @@ fn replication_controller(object: &Value, old: Option<&Value>, errors: &mut Erro
         };
         workload::template_selected(spec, selects, &path, errors);
     }
-    workload::template(spec, old, "ReplicationController", &path, errors);
+    workload::template(spec, old, "ReplicationController", features, &path, errors);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::{created, stored, updated};
+
+    const REPLICA_SET: ReplicaSet = ReplicaSet { features: Features::NEWEST };
+
+    const REPLICATION_CONTROLLER: ReplicationController = ReplicationController { features: Features::NEWEST };
 
     fn set(labels: Value, selector: Value) -> Value {
         json!({"metadata": {"name": "x"}, "spec": {"selector": selector,
@@ -159,17 +166,17 @@ mod tests {
     #[test]
     fn replica_set_selector_must_match_the_template_and_is_immutable() {
         let good = set(json!({"app": "web"}), json!({"matchLabels": {"app": "web"}}));
-        assert_eq!(created(&ReplicaSet, good.clone()), [""; 0]);
+        assert_eq!(created(&REPLICA_SET, good.clone()), [""; 0]);
         let bad = set(json!({"app": "web"}), json!({"matchLabels": {"app": "db"}}));
         assert_eq!(
-            created(&ReplicaSet, bad),
+            created(&REPLICA_SET, bad),
             [
                 "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`"
             ]
         );
         let changed = set(json!({"app": "web", "b": "c"}), json!({"matchLabels": {"b": "c"}}));
         assert_eq!(
-            updated(&ReplicaSet, changed, &good),
+            updated(&REPLICA_SET, changed, &good),
             ["spec.selector: Invalid value: {\"matchLabels\":{\"b\":\"c\"}}: field is immutable"]
         );
     }
@@ -178,12 +185,12 @@ mod tests {
     fn replication_controller_defaults_selector_and_labels_from_its_template() {
         let mut object = set(json!({"app": "web"}), Value::Null);
         object["spec"]["template"]["spec"]["restartPolicy"] = "Never".into();
-        let kept = stored(&ReplicationController, object.clone());
+        let kept = stored(&REPLICATION_CONTROLLER, object.clone());
         assert_eq!(kept["spec"]["selector"], json!({"app": "web"}));
         assert_eq!(kept["metadata"]["labels"], json!({"app": "web"}));
         assert_eq!(kept["spec"]["replicas"], 1);
         assert_eq!(
-            created(&ReplicationController, object),
+            created(&REPLICATION_CONTROLLER, object),
             ["spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\""]
         );
     }

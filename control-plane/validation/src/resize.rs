@@ -4,6 +4,7 @@
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
 use component_helpers::compute_pod_qos;
+use features::Features;
 use serde_json::Value;
 
 use super::checks::Errors;
@@ -17,12 +18,12 @@ const LISTS: [&str; 2] = ["requests", "limits"];
 pub(super) struct Resize;
 
 impl SubresourceStrategy for Resize {
-    fn prepare(&self, pod: &mut Value, old: &Value, _now: Timestamp) {
-        pod::keep_pod_level_resources(pod, old);
-        default_pod_level_resources(pod);
+    fn prepare(&self, pod: &mut Value, old: &Value, _now: Timestamp, features: Features) {
+        pod::keep_pod_level_resources(pod, old, features);
+        default_pod_level_resources(pod, features);
     }
 
-    fn validate(&self, pod: &Value, old: &Value, errors: &mut Errors) {
+    fn validate(&self, pod: &Value, old: &Value, features: Features, errors: &mut Errors) {
         let never = match old.text(&["spec", "os", "name"]) {
             _ if pod::is_static(old) => "static pods cannot be resized",
             "windows" => "windows pods cannot be resized",
@@ -33,10 +34,17 @@ impl SubresourceStrategy for Resize {
             return;
         }
         // What was wrong before is not the error of who changes amounts.
-        only_new(&pod::Pod, |_, pod, old, errors| pod_checks::pod(pod, Some(old), errors), pod, old, errors);
+        only_new(
+            &pod::Pod { features },
+            |_, pod, old, errors| pod_checks::pod(pod, Some(old), features, errors),
+            pod,
+            old,
+            features,
+            errors,
+        );
         let spec = FieldPath::root("spec");
         let class = old.text(&["status", "qosClass"]);
-        if class != compute_pod_qos(pod).as_str() {
+        if class != compute_pod_qos(pod, features).as_str() {
             let detail = "Pod QOS Class may not change as a result of resizing";
             errors.push(FieldError::invalid(&spec, class, detail));
         }
@@ -149,17 +157,19 @@ mod tests {
     use super::*;
     use crate::RestStrategy;
 
+    const POD: pod::Pod = pod::Pod { features: Features::NEWEST };
+
     fn pod(resources: Value) -> Value {
         let mut pod = json!({"metadata": {"name": "p"},
             "spec": {"containers": [{"name": "c", "image": "i", "resources": resources}]}});
-        pod::Pod.default(&mut pod);
-        pod::Pod.prepare_create(&mut pod);
+        POD.default(&mut pod);
+        POD.prepare_create(&mut pod);
         pod
     }
 
     fn errors(new: &Value, old: &Value) -> Vec<String> {
         let mut errors = Errors::new();
-        Resize.validate(new, old, &mut errors);
+        Resize.validate(new, old, Features::NEWEST, &mut errors);
         errors.iter().map(ToString::to_string).collect()
     }
 

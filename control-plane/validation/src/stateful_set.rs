@@ -3,7 +3,7 @@
 //! Upstream: `pkg/registry/apps/statefulset`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, dns_label_errors};
-use features::Gate;
+use features::{Features, Gate};
 use serde_json::{Map, Value, json};
 
 use super::checks::{Errors, invalid_each, not_negative};
@@ -33,13 +33,15 @@ const COUNTS: [&str; 7] = [
 ];
 const PARTS: [&str; 4] = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
 
-pub(super) struct StatefulSet;
+pub(super) struct StatefulSet {
+    pub features: Features,
+}
 
 impl RestStrategy for StatefulSet {
     fn default(&self, object: &mut Value) {
         if let Some(spec) = get_mut(object, &["spec"]) {
             fill_text(spec, "podManagementPolicy", "OrderedReady");
-            update_strategy(spec);
+            update_strategy(spec, self.features);
             if let Some(policy) = map_in(spec, "persistentVolumeClaimRetentionPolicy") {
                 fill_text(policy, "whenDeleted", "Retain");
                 fill_text(policy, "whenScaled", "Retain");
@@ -74,7 +76,7 @@ impl RestStrategy for StatefulSet {
             let messages = dns_label_errors(service);
             invalid_each(&path.child("serviceName"), service, messages, errors);
         }
-        pods(spec, None, &path, errors);
+        pods(spec, None, self.features, &path, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
@@ -82,7 +84,7 @@ impl RestStrategy for StatefulSet {
         let path = FieldPath::root("spec");
         strategies(spec, &path, errors);
         numbers(spec, &path, errors);
-        pods(spec, old.field(&["spec"]), &path, errors);
+        pods(spec, old.field(&["spec"]), self.features, &path, errors);
         let fixed = |object: &Value| {
             let mut spec = object.map(&["spec"]).cloned().unwrap_or_default();
             spec.retain(|field, _| !MUTABLE_FIELDS.contains(&field.as_str()));
@@ -126,7 +128,7 @@ impl RestStrategy for StatefulSet {
     }
 }
 
-fn update_strategy(spec: &mut Value) {
+fn update_strategy(spec: &mut Value, features: Features) {
     let Some(strategy) = map_in(spec, "updateStrategy") else {
         return;
     };
@@ -138,7 +140,7 @@ fn update_strategy(spec: &mut Value) {
         && let Some(rolling) = get_mut(strategy, &["rollingUpdate"])
     {
         fill(rolling, "partition", 0);
-        if features::enabled(Gate::MaxUnavailableStatefulSet) {
+        if features.enabled(Gate::MaxUnavailableStatefulSet) {
             fill(rolling, "maxUnavailable", 1);
         }
     }
@@ -169,7 +171,7 @@ fn numbers(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-fn pods(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
+fn pods(spec: &Value, old: Option<&Value>, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(selector) = workload::selector(spec, "statefulset", "", path, errors) else {
         return;
     };
@@ -177,7 +179,7 @@ fn pods(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Er
     let before = errors.len();
     let old = old.map(as_pods_are_made);
     let spec = as_pods_are_made(spec);
-    workload::template(&spec, old.as_ref(), "StatefulSet", path, errors);
+    workload::template(&spec, old.as_ref(), "StatefulSet", features, path, errors);
     // Upstream looks at the template's metadata twice.
     let of_metadata = |error: &&FieldError| {
         ["labels", "annotations"].iter().any(|part| {
@@ -249,6 +251,8 @@ mod tests {
     use super::*;
     use crate::check::{created, stored, updated};
 
+    const STATEFUL_SET: StatefulSet = StatefulSet { features: Features::NEWEST };
+
     fn set(extra: Value) -> Value {
         let mut object = json!({"metadata": {"name": "x"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "serviceName": "s",
             "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {
@@ -263,31 +267,31 @@ mod tests {
 
     #[test]
     fn most_of_a_stateful_set_spec_is_immutable() {
-        assert_eq!(created(&StatefulSet, set(json!({}))), [""; 0]);
-        assert_eq!(updated(&StatefulSet, set(json!({"replicas": 3})), &set(json!({}))), [""; 0]);
-        let errors = updated(&StatefulSet, set(json!({"serviceName": "t"})), &set(json!({})));
+        assert_eq!(created(&STATEFUL_SET, set(json!({}))), [""; 0]);
+        assert_eq!(updated(&STATEFUL_SET, set(json!({"replicas": 3})), &set(json!({}))), [""; 0]);
+        let errors = updated(&STATEFUL_SET, set(json!({"serviceName": "t"})), &set(json!({})));
         assert!(
             errors[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than"),
             "{errors:?}"
         );
         assert_eq!(
-            created(&StatefulSet, set(json!({"podManagementPolicy": "x"}))),
+            created(&STATEFUL_SET, set(json!({"podManagementPolicy": "x"}))),
             ["spec.podManagementPolicy: Invalid value: \"x\": must be 'OrderedReady' or 'Parallel'"]
         );
     }
 
     #[test]
     fn negative_revision_history_limit_is_accepted_with_a_warning() {
-        let object = stored(&StatefulSet, set(json!({"revisionHistoryLimit": -1})));
-        assert_eq!(created(&StatefulSet, object.clone()), [""; 0]);
-        assert_eq!(StatefulSet.warnings(&object, None).len(), 1);
+        let object = stored(&STATEFUL_SET, set(json!({"revisionHistoryLimit": -1})));
+        assert_eq!(created(&STATEFUL_SET, object.clone()), [""; 0]);
+        assert_eq!(STATEFUL_SET.warnings(&object, None).len(), 1);
     }
 
     #[test]
     fn stateful_set_max_unavailable_is_defaulted_only_when_its_feature_gate_is_on() {
         for (is_on, expected) in [(false, None), (true, Some(1))] {
-            features::set(features::current().with(Gate::MaxUnavailableStatefulSet, is_on));
-            let object = stored(&StatefulSet, set(json!({})));
+            let features = Features::NEWEST.with(Gate::MaxUnavailableStatefulSet, is_on);
+            let object = stored(&StatefulSet { features }, set(json!({})));
             let path = ["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"];
             assert_eq!(object.number(&path), expected);
         }
@@ -297,7 +301,7 @@ mod tests {
     fn invalid_pod_template_label_is_reported_twice_for_a_stateful_set() {
         let mut object = set(json!({}));
         object["spec"]["template"]["metadata"]["labels"]["c"] = "Not valid!".into();
-        let errors = created(&StatefulSet, object);
+        let errors = created(&STATEFUL_SET, object);
         assert_eq!(errors.len(), 2, "{errors:?}");
         assert_eq!(errors[0], errors[1]);
     }

@@ -3,7 +3,7 @@
 //! Upstream: `pkg/apis/admissionregistration/validation/static_suffix.go`.
 
 use api_machinery::{FieldError, FieldPath};
-use features::Gate;
+use features::{Features, Gate};
 
 /// The suffix of the name of every object in an admission manifest.
 pub const STATIC_SUFFIX: &str = ".static.k8s.io";
@@ -18,9 +18,10 @@ fn why_reserved(group: &str, name: &str) -> Option<String> {
 
 /// Returns the validation error for a new object whose name is reserved for static admission manifests (it ends with `.static.k8s.io`), or
 /// `None` if the name may be used.
-pub fn reserved_name_error(group: &str, name: &str) -> Option<FieldError> {
+pub fn reserved_name_error(group: &str, name: &str, features: Features) -> Option<FieldError> {
     let why = why_reserved(group, name)?;
-    features::enabled(Gate::ManifestBasedAdmissionControlConfig)
+    features
+        .enabled(Gate::ManifestBasedAdmissionControlConfig)
         .then(|| FieldError::invalid(&FieldPath::root("metadata.name"), name, why))
 }
 
@@ -44,8 +45,8 @@ mod tests {
             (true, "", "a.static.k8s.io", false, false),
         ] {
             let gate = Gate::ManifestBasedAdmissionControlConfig;
-            features::set(features::current().with(gate, is_on));
-            assert_eq!(reserved_name_error(group, name).is_some(), fails);
+            let features = Features::NEWEST.with(gate, is_on);
+            assert_eq!(reserved_name_error(group, name, features).is_some(), fails);
             assert_eq!(reserved_name_warning(group, name).is_some(), warns);
         }
     }

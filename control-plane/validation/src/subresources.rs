@@ -5,6 +5,7 @@
 //! the strategy options say which metadata it may change.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, member_mut};
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::checks::Errors;
@@ -21,9 +22,9 @@ const EACH: &str = "*";
 pub trait SubresourceStrategy: Send + Sync {
     /// Sets the server-owned fields of an object that is updated through this subresource. All fields that the subresource may not change
     /// have already been reset to their values in the old object.
-    fn prepare(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
+    fn prepare(&self, _object: &mut Value, _old: &Value, _now: Timestamp, _features: Features) {}
 
-    fn validate(&self, object: &Value, old: &Value, errors: &mut Errors);
+    fn validate(&self, object: &Value, old: &Value, features: Features, errors: &mut Errors);
 }
 
 /// The fields that clients may change through one subresource.
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn subresources_that_update_part_of_an_object_exist_and_have_that_objects_kind() {
-        let kinds = KindTable::builtin();
+        let kinds = KindTable::of(Features::NEWEST);
         for part in TABLE {
             let kind = kinds.group_resource(part.group, part.plural).expect(part.plural);
             let row = kind.subresource(part.subresource).expect(part.subresource);

@@ -2,9 +2,8 @@
 //!
 //! Upstream: `pkg/registry/storage/volumeattachment`.
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -19,7 +18,9 @@ use super::volume_defaults;
 const METADATA_BYTES: usize = 256 << 10;
 const MESSAGE_BYTES: usize = 1024;
 
-pub(super) struct VolumeAttachment;
+pub(super) struct VolumeAttachment {
+    pub features: Features,
+}
 
 impl RestStrategy for VolumeAttachment {
     fn default(&self, object: &mut Value) {
@@ -41,7 +42,7 @@ impl RestStrategy for VolumeAttachment {
         names::driver(spec.text(&["attacher"]), &path.child("attacher"), errors);
         source(spec, &path.child("source"), errors);
         names::subdomain(spec.text(&["nodeName"]), &path.child("nodeName"), errors);
-        status(object, errors);
+        status(object, self.features, errors);
         let name = spec.field(&["source", "persistentVolumeName"]);
         if let Some(name) = name.and_then(Value::as_str) {
             let path = path.child("source.persistentVolumeName");
@@ -74,7 +75,7 @@ fn source(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-fn status(object: &Value, errors: &mut Errors) {
+fn status(object: &Value, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("status");
     let metadata = object.map(&["status", "attachmentMetadata"]);
     let entries = metadata.into_iter().flatten();
@@ -90,7 +91,7 @@ fn status(object: &Value, errors: &mut Errors) {
         let path = path.child(field);
         if error.text(&["message"]).len() > MESSAGE_BYTES {
             // Earlier versions report the other limit.
-            let limit = if since(KubernetesVersion::V1_37) { MESSAGE_BYTES } else { METADATA_BYTES };
+            let limit = if features.since(KubernetesVersion::V1_37) { MESSAGE_BYTES } else { METADATA_BYTES };
             errors.push(FieldError::too_long(&path.child("message"), limit));
         }
         if let Some(code) = error.number(&["errorCode"]).filter(|code| *code < 0) {
@@ -104,6 +105,8 @@ fn status(object: &Value, errors: &mut Errors) {
 mod tests {
     use super::*;
     use crate::check::created;
+
+    const VOLUME_ATTACHMENT: VolumeAttachment = VolumeAttachment { features: Features::NEWEST };
 
     #[test]
     fn volume_attachment_must_name_exactly_one_volume() {
@@ -128,7 +131,7 @@ mod tests {
                 )],
             ),
         ] {
-            assert_eq!(created(&VolumeAttachment, attachment(source)), expected);
+            assert_eq!(created(&VOLUME_ATTACHMENT, attachment(source)), expected);
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors};
-use features::Gate;
+use features::{Features, Gate};
 use serde_json::{Map, Value};
 
 use super::RestStrategy;
@@ -41,6 +41,7 @@ pub fn is_review(group: &str, resource: &str) -> bool {
 /// The REST strategy of validating and mutating webhook configurations.
 pub(super) struct Webhooks {
     pub mutating: bool,
+    pub features: Features,
 }
 
 /// The validation rules that an old webhook configuration is exempt from, because it was created before they existed.
@@ -56,7 +57,7 @@ struct Grandfathered {
 impl RestStrategy for Webhooks {
     fn warnings(&self, object: &Value, _: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
-        if !features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources) {
+        if !self.features.enabled(Gate::ExcludeAdmissionWebhookVirtualResources) {
             return warnings;
         }
         for (i, webhook) in object.list(&["webhooks"]).iter().enumerate() {
@@ -167,7 +168,7 @@ impl Webhooks {
         client_config(&webhook["clientConfig"], &path.child("clientConfig"), errors);
         if !kept.conditions {
             let conditions = webhook.list(&["matchConditions"]);
-            let expressions = ExpressionCompiler::of_webhook();
+            let expressions = ExpressionCompiler::of_webhook(self.features);
             let path = path.child("matchConditions");
             match_conditions(conditions, &expressions, &path, errors);
         }

@@ -3,6 +3,7 @@
 //! Upstream: `pkg/apis/apps/validation`.
 
 use api_machinery::{FieldError, FieldPath, LabelSelector, ObjectExt, as_internal, dns_label_errors};
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, label_selector, not_negative};
@@ -72,14 +73,21 @@ pub(super) fn template_selected(
 
 /// Validates the pod template of a workload whose pods are always restarted. `old` is the spec that an update replaces, and `kind` is
 /// upstream's word for the workload.
-pub(super) fn template(spec: &Value, old: Option<&Value>, kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn template(
+    spec: &Value,
+    old: Option<&Value>,
+    kind: &str,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     let path = path.child("template");
     let Some(template) = spec.field(&["template"]) else {
         errors.push(FieldError::required(&path, ""));
         return;
     };
     let old = old.and_then(|old| old.field(&["template"]));
-    pod_checks::template(template, old, &path, errors);
+    pod_checks::template(template, old, features, &path, errors);
     let path = path.child("spec");
     let policy = template.text(&["spec", "restartPolicy"]);
     if policy != "Always" {

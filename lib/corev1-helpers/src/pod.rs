@@ -130,6 +130,7 @@ impl PodView for TypedPod<'_> {
 mod tests {
     use component_helpers::pod_qos;
     use component_helpers::resource::pod_total;
+    use features::Features;
     use serde_json::json;
 
     use super::*;
@@ -155,7 +156,7 @@ mod tests {
             });
             let pod: Pod = serde_json::from_value(json.clone()).expect("a pod");
             let typed = TypedPod::new(&pod);
-            assert_eq!(pod_qos(&typed), pod_qos(&json));
+            assert_eq!(pod_qos(&typed, Features::NEWEST), pod_qos(&json, Features::NEWEST));
             for (field, status) in [(Field::Requests, false), (Field::Requests, true), (Field::Limits, true)] {
                 let options =
                     Options { use_status_resources: status, use_pod_level_status: status, ..Options::default() };

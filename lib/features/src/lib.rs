@@ -13,7 +13,7 @@ mod verdicts;
 mod version;
 
 pub use gate::{Spec, Stage};
-pub use state::{Features, current, enabled, is_switched_off, set};
+pub use state::Features;
 pub use switches::{Rejection, Switch, Switches};
 pub use table::Gate;
 pub use verdicts::Verdict;

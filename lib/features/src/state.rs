@@ -1,7 +1,6 @@
-//! Defines `Features`, a Kubernetes version together with the state of each feature gate, and holds the global `Features` of this process.
+//! Defines `Features`, a Kubernetes version together with the state of each feature gate.
 
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
 
 use crate::{Gate, KubernetesVersion};
 
@@ -9,6 +8,8 @@ const WORDS: usize = Gate::ALL.len().div_ceil(64);
 
 /// A Kubernetes version and the set of enabled feature gates. A gate is enabled whenever it would be enabled upstream, even if Xebec does
 /// not implement its feature.
+///
+/// There is no `Default`, so that no component can have other features than its cluster by accident.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Features {
     version: KubernetesVersion,
@@ -16,6 +17,9 @@ pub struct Features {
 }
 
 impl Features {
+    /// The features that a new cluster has.
+    pub const NEWEST: Self = Self::of(KubernetesVersion::NEWEST);
+
     /// Returns the features of `version` with every gate at its default.
     pub const fn of(version: KubernetesVersion) -> Self {
         let mut features = Self { version, on: [0; WORDS] };
@@ -43,6 +47,17 @@ impl Features {
         (self.on[gate as usize / 64] >> (gate as usize % 64)) & 1 == 1
     }
 
+    /// Returns whether the version is `version` or a later one. Use it for behavior that upstream introduced without a feature gate.
+    pub fn since(self, version: KubernetesVersion) -> bool {
+        self.version >= version
+    }
+
+    /// Returns whether the cluster has switched off a feature gate that is on by default. Use it for a gate that guards a bug fix, because
+    /// Xebec also applies such a fix in the Kubernetes versions that do not have the gate yet.
+    pub fn is_switched_off(self, gate: Gate) -> bool {
+        gate.default_in(self.version) && !self.enabled(gate)
+    }
+
     /// Returns the gates that differ from the version's defaults, with their values.
     pub fn switched(self) -> impl Iterator<Item = (Gate, bool)> {
         let all = Gate::ALL.iter().map(move |gate| (*gate, self.enabled(*gate)));
@@ -66,28 +81,4 @@ impl fmt::Debug for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
-}
-
-static CURRENT: RwLock<Features> = RwLock::new(Features::of(KubernetesVersion::OLDEST));
-
-/// Returns the features of this process, like upstream's `DefaultFeatureGate`. They are the oldest version's until [`set`] is called.
-pub fn current() -> Features {
-    *CURRENT.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-pub fn enabled(gate: Gate) -> bool {
-    current().enabled(gate)
-}
-
-/// Returns whether the cluster has switched off a feature gate that is on by default. Use it for a gate that guards a bug fix, because
-/// Xebec also applies such a fix in the Kubernetes versions that do not have the gate yet.
-pub fn is_switched_off(gate: Gate) -> bool {
-    let current = current();
-    gate.default_in(current.version) && !current.enabled(gate)
-}
-
-/// Sets the features of this process. A master does so once, before it builds its control plane. An agent does so whenever the
-/// cluster's features change.
-pub fn set(features: Features) {
-    *CURRENT.write().unwrap_or_else(PoisonError::into_inner) = features;
 }

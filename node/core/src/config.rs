@@ -12,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use cluster_settings::ClusterSettings;
+use features::Features;
 use health::Health;
 use ipnet::{IpNet, Ipv4Net};
 use node_network::{Backend, ProxyMode};
@@ -87,13 +88,17 @@ impl std::fmt::Display for NodeTaint {
     }
 }
 
-/// A function that reads a static pod's manifest from a file, and decodes, defaults and validates it. Its arguments are the file's path and
-/// the node's name.
-pub type ReadStaticPod =
-    fn(&std::path::Path, &str) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
+/// A function that reads a static pod's manifest from a file, and decodes, defaults and validates it. Its arguments are the file's path,
+/// the node's name and the agent's features.
+pub type ReadStaticPod = fn(
+    &std::path::Path,
+    &str,
+    Features,
+) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Encodes a pod as a protobuf message, without an envelope.
-pub type EncodePod = fn(&k8s_openapi::api::core::v1::Pod) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
+pub type EncodePod =
+    fn(&k8s_openapi::api::core::v1::Pod, Features) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Everything an agent needs to run.
 #[derive(Debug, Clone)]
@@ -126,6 +131,10 @@ pub struct AgentConfig {
     /// The cluster's settings, if this agent runs on a master. They override the other fields of this struct. It is `None` on a node that
     /// joined with a token, which reads the settings from the API instead.
     pub settings: Option<watch::Receiver<ClusterSettings>>,
+    /// The features with which the master runs, if this agent runs on one. They lag behind `settings` until the master restarts.
+    pub master_features: Option<watch::Receiver<Features>>,
+    /// The Kubernetes version and feature gates. The agent sets them with the cluster's other settings, and restarts when they change.
+    pub features: Features,
     /// The node's ExternalIPs.
     pub node_external_ips: Vec<IpAddr>,
     /// The name of the network interface through which other nodes are reached. If it is `None`, the interface that has the node's address
@@ -215,9 +224,11 @@ impl AgentConfig {
             node_ip,
             node_ips: vec![node_ip],
             second_address: |_| None,
-            read_static_pod: |_, _| Err("this program reads no manifests".into()),
-            encode_pod: |_| Err("this program has no protobuf".into()),
+            read_static_pod: |_, _, _| Err("this program reads no manifests".into()),
+            encode_pod: |_, _| Err("this program has no protobuf".into()),
             settings: None,
+            master_features: None,
+            features: Features::NEWEST,
             node_external_ips: Vec::new(),
             interface: None,
             resolv_conf: None,

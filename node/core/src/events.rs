@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dyn_async::dyn_async;
 use event_recorder::{EventType, Occurrence, Options, Sink, WriteError, Writer};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use k8s_openapi::api::core::v1::{Container, Event, Node, ObjectReference, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -31,12 +31,19 @@ const CONCURRENT_WRITES: usize = 8;
 #[derive(Clone)]
 pub struct Recorder {
     events: Option<event_recorder::Recorder>,
+    /// The Node, whose uid its Events carry since Kubernetes 1.37.
     node: Option<watch::Receiver<Arc<Node>>>,
 }
 
 impl Recorder {
     /// Creates a recorder with `host` as the source of its Events, and starts the task that sends them.
-    pub fn start(client: kube::Client, host: &str, node: watch::Receiver<Arc<Node>>, tasks: &Tasks) -> Recorder {
+    pub fn start(
+        client: kube::Client,
+        host: &str,
+        node: watch::Receiver<Arc<Node>>,
+        tasks: &Tasks,
+        features: Features,
+    ) -> Recorder {
         let options = Options {
             component: "kubelet",
             host: Some(host.into()),
@@ -45,7 +52,7 @@ impl Recorder {
         };
         let (recorder, writer) = event_recorder::Recorder::new(Box::new(ApiSink(client)), options);
         tasks.keep_running("events", writer, Writer::run);
-        Recorder { events: Some(recorder), node: Some(node) }
+        Recorder { events: Some(recorder), node: features.since(KubernetesVersion::V1_37).then_some(node) }
     }
 
     /// A recorder that discards everything, for tests.
@@ -109,9 +116,7 @@ impl Recorder {
     /// Records an Event about the node. The Event's object reference has the node's name in place of its uid if the Kubernetes version is
     /// older than 1.37, or if the Node object is not known yet.
     pub fn node(&self, name: &str, warning: bool, reason: &'static str, message: impl Into<String>) {
-        let has_uid = features::current().version() >= KubernetesVersion::V1_37;
-        let node = self.node.as_ref().filter(|_| has_uid);
-        let uid = node.and_then(|node| node.borrow().metadata.uid.clone());
+        let uid = self.node.as_ref().and_then(|node| node.borrow().metadata.uid.clone());
         let object = ObjectReference {
             kind: Some("Node".into()),
             name: Some(name.into()),

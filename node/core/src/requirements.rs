@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 pub use component_helpers::QosClass;
-pub use qos::{oom_score_adj, qos_class};
+pub use qos::{compute_qos_class, oom_score_adj, qos_class};
 pub use sums::{Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested};
 pub use swap::Swap;
 pub use throttling::Throttling;

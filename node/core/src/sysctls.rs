@@ -5,7 +5,7 @@
 use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 
 /// The maximum length of a sysctl name, in bytes.
 const MAX_NAME_LENGTH: usize = 253;
@@ -166,31 +166,26 @@ impl FromStr for UnsafeSysctls {
     }
 }
 
-/// All sysctls that pods on this node may set, each with the first version of Kubernetes that allows it.
+/// All sysctls that pods on this node may set.
 #[derive(Debug, Clone, Default)]
-pub struct Allowlist(Vec<(Pattern, KubernetesVersion)>);
+pub struct Allowlist(Vec<Pattern>);
 
 impl Allowlist {
     /// Builds the allowlist from the sysctls that are safe on this kernel release (such as `6.1.0-18-amd64`) and the allowed unsafe
     /// sysctls.
-    pub fn new(kernel: &str, others: &UnsafeSysctls) -> Allowlist {
+    pub fn new(kernel: &str, others: &UnsafeSysctls, features: Features) -> Allowlist {
         let mut numbers = kernel.split(|c: char| !c.is_ascii_digit());
         let mut number = || numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0);
         let version = (number(), number());
-        let safe = SAFE.map(|row| (row, KubernetesVersion::OLDEST)).into_iter();
-        let safe = safe.chain(SAFE_SINCE_1_37.map(|row| (row, KubernetesVersion::V1_37)));
-        let safe = safe.filter(|((_, since), _)| version >= *since);
-        let safe = safe.filter_map(|((name, _), since)| Some((name.parse().ok()?, since)));
-        let others = others.0.iter().cloned();
-        let others = others.map(|pattern| (pattern, KubernetesVersion::OLDEST));
-        Allowlist(safe.chain(others).collect())
+        let newer: &[_] = if features.since(KubernetesVersion::V1_37) { &SAFE_SINCE_1_37 } else { &[] };
+        let safe = SAFE.iter().chain(newer).filter(|(_, since)| version >= *since);
+        let safe = safe.filter_map(|(name, _)| name.parse().ok());
+        Allowlist(safe.chain(others.0.iter().cloned()).collect())
     }
 
     pub fn check(&self, name: &str, host_network: bool, host_ipc: bool) -> Result<(), ForbiddenSysctl> {
         let name = normal_name(name);
-        let version = features::current().version();
-        let allowed = self.0.iter().filter(|(_, since)| version >= *since);
-        let covering = allowed.map(|(p, _)| p).filter(|p| p.covers(&name));
+        let covering = self.0.iter().filter(|p| p.covers(&name));
         // An exact name goes before a prefix.
         let pattern = covering.min_by_key(|p| p.is_prefix);
         let Some(Pattern { namespace, .. }) = pattern else {
@@ -219,8 +214,8 @@ mod tests {
             (KubernetesVersion::V1_36, "6.1.0", "", false),
             (KubernetesVersion::V1_36, "6.1.0", "net.ipv4.*", true),
         ] {
-            features::set(features::Features::of(version));
-            let list = Allowlist::new(kernel, &others.parse().expect("patterns"));
+            let features = Features::of(version);
+            let list = Allowlist::new(kernel, &others.parse().expect("patterns"), features);
             let checked = list.check("net.ipv4.tcp_notsent_lowat", false, false);
             assert_eq!(checked.is_ok(), is_allowed, "{version} {kernel} {others}");
         }

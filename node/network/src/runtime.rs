@@ -12,6 +12,7 @@ mod service_proxy;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use features::Features;
 use health::Check;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +52,8 @@ pub struct Network {
     pub host_ports: watch::Receiver<Vec<HostPort>>,
     /// The barrier that makes new pods wait until their NetworkPolicy rules are in place.
     pub policy_gate: Arc<PolicyGate>,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 /// The reason why one of the node's networking tasks has failed.
@@ -141,7 +144,10 @@ impl Shared {
 
     async fn watch_services(self: Arc<Self>) -> TaskResult {
         let client = &self.network.client;
-        tokio::join!(self.network.services.watch(client.clone()), self.service_cidrs.watch(client.clone()),);
+        tokio::join!(
+            self.network.services.watch(client.clone(), self.network.features),
+            self.service_cidrs.watch(client.clone()),
+        );
         Ok(())
     }
 

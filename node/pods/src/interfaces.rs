@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dyn_async::dyn_async;
+use features::Features;
 use futures::stream::BoxStream;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
@@ -52,6 +53,8 @@ pub struct NodeFacts {
     pub host_ips: Vec<String>,
     /// The container runtime's name, such as `containerd`. It is the URL scheme of the container IDs in a pod's status.
     pub runtime_name: String,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 /// The wall clock. Delays and timeouts use Tokio's clock.

@@ -305,7 +305,8 @@ impl Task {
     async fn check(&self) -> Outcome {
         let limit = seconds(self.probe.timeout_seconds, 1);
         let (runtime, container) = (&*self.deps.runtime, &self.container_spec);
-        let once = || check::check(runtime, &self.probe, container, &self.id, &self.pod_ip, limit);
+        let once =
+            || check::check(runtime, &self.probe, container, &self.id, &self.pod_ip, limit, self.deps.facts.features);
         for _ in 1..TRIES {
             match once().await {
                 Outcome::Unknown(_) => {}

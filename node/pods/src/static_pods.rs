@@ -45,7 +45,7 @@ pub async fn start(tasks: &Tasks, config: &AgentConfig, client: &kube::Client, p
         let _ = std::fs::create_dir_all(&folder);
         folder
     });
-    let manifests = Manifests::new(config.read_static_pod, &config.node_name, &saved);
+    let manifests = Manifests::new(config.read_static_pod, &config.node_name, &saved, config.features);
     let fix = "correct or remove the manifest";
     let source = Arc::new(StaticPods {
         pods: pods.clone(),

@@ -97,12 +97,13 @@ fn swap_for_pods(config: &AgentConfig, machine: &Machine) -> Swap {
 fn throttling(config: &AgentConfig, machine: &Machine, reservations: Reservations) -> Option<Throttling> {
     let factor = config.kubelet.memory_throttling_factor?;
     let unified = Tree::detect().unified;
-    if !unified || !features::enabled(Gate::MemoryQoS) {
+    let is_enabled = config.features.enabled(Gate::MemoryQoS);
+    if !unified || !is_enabled {
         tracing::warn!("--memory-throttling-factor has no effect: it needs cgroup v2 and the feature gate MemoryQoS");
     }
     let reserved = reservations.total().memory_bytes;
     let node_bytes = machine.memory_bytes.saturating_sub(reserved);
-    unified.then_some(Throttling { factor, node_bytes })
+    unified.then_some(Throttling { factor, node_bytes, is_enabled })
 }
 
 impl Cgroups {
@@ -266,7 +267,6 @@ impl Cgroups {
         let mut limits = self.settings.pod_limits(sum, is_pinned);
         if let Some(throttling) = self.throttling {
             let high = throttling.of_pod(pod, sum.memory_limit);
-            let high = high.filter(|_| features::enabled(Gate::MemoryQoS));
             limits.push(Limit::MemoryHigh(high));
         }
         limits

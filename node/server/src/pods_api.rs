@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use features::Gate;
+use features::{Features, Gate};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use k8s_openapi::api::core::v1::Pod;
@@ -37,16 +37,17 @@ struct Service {
     pods: Arc<Pods>,
     encode: EncodePod,
     rate_limit: RateLimit,
+    features: Features,
 }
 
 /// Serves the pods API on a socket in `directory`, if the feature gate `PodsAPI` is on. Returns only if the socket fails or is removed.
-pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
-    if !features::enabled(Gate::PodsAPI) {
+pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod, features: Features) {
+    if !features.enabled(Gate::PodsAPI) {
         // The agent starts again when the features change.
         return std::future::pending().await;
     }
     let path = directory.join(SOCKET);
-    let routes = Routes::new(PodsServer::new(Service { pods, encode, rate_limit: RateLimit::default() }));
+    let routes = Routes::new(PodsServer::new(Service { pods, encode, rate_limit: RateLimit::default(), features }));
     if let Err(error) = socket::serve(&path, routes).await {
         tracing::warn!(%error, path = %path.display(), "failed to serve the socket of the pods API");
     }
@@ -70,7 +71,7 @@ impl pb::pods_server::Pods for Service {
 
     async fn list_pods(&self, _: Request<pb::ListPodsRequest>) -> Result<Response<pb::ListPodsResponse>, Status> {
         let all = self.admit()?;
-        let pods = all.values().map(|pod| encoded(self.encode, pod));
+        let pods = all.values().map(|pod| encoded(self.encode, pod, self.features));
         let pods = pods.collect::<Result<_, _>>()?;
         Ok(Response::new(pb::ListPodsResponse { pods }))
     }
@@ -79,7 +80,7 @@ impl pb::pods_server::Pods for Service {
         let uid = request.into_inner().pod_uid;
         let missing = || Status::not_found(format!("pod with UID {uid} not found"));
         let pod = self.admit()?.remove(&uid).ok_or_else(missing)?;
-        let pod = encoded(self.encode, &pod)?;
+        let pod = encoded(self.encode, &pod, self.features)?;
         Ok(Response::new(pb::GetPodResponse { pod }))
     }
 
@@ -97,8 +98,9 @@ impl pb::pods_server::Pods for Service {
             Some((stream::iter(events(&known, &now)), (pods, updates, now)))
         });
         let encode = self.encode;
+        let features = self.features;
         let message = move |(kind, pod): Event| -> Result<pb::WatchPodsEvent, Status> {
-            let pod = pod.map(|pod| encoded(encode, &pod)).transpose()?;
+            let pod = pod.map(|pod| encoded(encode, &pod, features)).transpose()?;
             Ok(pb::WatchPodsEvent { r#type: kind.into(), pod: pod.unwrap_or_default() })
         };
         let all = stream::iter(first).chain(later.flatten());
@@ -106,8 +108,8 @@ impl pb::pods_server::Pods for Service {
     }
 }
 
-fn encoded(encode: EncodePod, pod: &Pod) -> Result<Vec<u8>, Status> {
-    encode(pod).map_err(|error| Status::internal(format!("failed to marshal pod: {error}")))
+fn encoded(encode: EncodePod, pod: &Pod, features: Features) -> Result<Vec<u8>, Status> {
+    encode(pod, features).map_err(|error| Status::internal(format!("failed to marshal pod: {error}")))
 }
 
 fn snapshot(pods: &Pods) -> Snapshot {

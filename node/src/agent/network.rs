@@ -82,6 +82,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
         services: agent.services.clone(),
         policy_gate: agent.policy_gate.clone(),
         host_ports,
+        features: agent.config.features,
     };
     node_network::start(&agent.tasks.tracker, network, &agent.tasks.stop);
 }

@@ -68,7 +68,11 @@ impl Parts {
             cgroups,
             pull_records: Arc::new(PullRecords::open(&pulls, &runtime.cri).await),
             tunnel_targets: Arc::default(),
-            facts: NodeFacts { host_ips: host_ips.clone(), runtime_name: version.runtime_name.clone() },
+            facts: NodeFacts {
+                host_ips: host_ips.clone(),
+                runtime_name: version.runtime_name.clone(),
+                features: agent.config.features,
+            },
             node_fields: NodeFields {
                 host_ips,
                 pod_ips: Vec::new(),
@@ -140,7 +144,7 @@ async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentErr
     let node = agent.registrar.seen.subscribe();
     let store = (!agent.config.self_fence).then(|| agent.store.clone());
     let (selinux, stop) = (agent.config.runtime.selinux, &agent.tasks.stop);
-    let volumes = Volumes::open(directory, client, store, recorder, node, selinux, stop);
+    let volumes = Volumes::open(directory, client, store, recorder, node, selinux, agent.config.features, stop);
     let volumes = volumes.map_err(AgentError::io(directory))?;
     volumes.drivers().add(node_volumes::LOCAL, Arc::new(local.clone()));
     Ok((volumes, local))
@@ -155,7 +159,7 @@ fn admitter(agent: &Agent, capacity: Amount, disk_bytes: i64) -> Admitter {
         runtime_features: agent.runtime_features.clone(),
         devices: agent.devices.capacities(),
         app_armor: has_app_armor(),
-        sysctls: Allowlist::new(&machine.kernel, &config.allowed_unsafe_sysctls),
+        sysctls: Allowlist::new(&machine.kernel, &config.allowed_unsafe_sysctls, agent.config.features),
     }
 }
 

@@ -51,7 +51,10 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     serve(agent, &parts, listeners, pods.clone());
     let state = (parts.volumes.kubelet_dir().pods_api(), pods.clone());
     let encode = config.encode_pod;
-    tasks.keep_running("pods-api-socket", state, move |(directory, pods)| pods_api::serve(directory, pods, encode));
+    let features = config.features;
+    tasks.keep_running("pods-api-socket", state, move |(directory, pods)| {
+        pods_api::serve(directory, pods, encode, features)
+    });
     static_pods::start(tasks, config, &agent.client, &pods, saved).await;
     let offline = Offline {
         config: config.clone(),

@@ -11,6 +11,10 @@ use crate::enroll::settings::needs_restart;
 const ADDRESS_POLL: Duration = Duration::from_secs(2);
 
 pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
+    config.features = match &config.master_features {
+        Some(features) => *features.borrow(),
+        None => settings.features(),
+    };
     config.cluster_cidrs.clone_from(&settings.cluster_cidrs);
     config.service_cidrs.clone_from(&settings.service_cidrs);
     config.cluster_dns.clone_from(&settings.cluster_dns);
@@ -62,5 +66,30 @@ pub(super) async fn outdated(config: &AgentConfig, in_use: Option<ClusterSetting
         Some(()) = changed => tracing::info!("the cluster's settings have changed: restarting the agent"),
         Some(address) = address => tracing::info!(%address, "this machine has a second address now: restarting the agent"),
         else => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_settings::Values;
+    use features::{Features, KubernetesVersion};
+    use node_core::config::{Identity, Pem};
+    use tokio::sync::watch;
+
+    use super::*;
+
+    #[test]
+    fn agent_has_the_features_of_its_master_or_else_those_of_the_settings() {
+        let pem = Pem::Inline(String::new());
+        let identity = Identity { cert: pem.clone(), key: pem.clone() };
+        let mut config = AgentConfig::new("", pem, identity.clone(), identity, "n", [192, 0, 2, 1].into(), "");
+        let mut settings = ClusterSettings::new(&Values::new(), false).expect("the defaults are valid");
+        settings.kubernetes_version = KubernetesVersion::V1_36;
+        apply(&settings, &mut config);
+        assert_eq!(config.features.version(), KubernetesVersion::V1_36);
+
+        config.master_features = Some(watch::channel(Features::of(KubernetesVersion::V1_37)).1);
+        apply(&settings, &mut config);
+        assert_eq!(config.features.version(), KubernetesVersion::V1_37);
     }
 }

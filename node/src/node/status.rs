@@ -9,7 +9,7 @@ pub(super) mod events;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corev1_helpers::quantity::value;
-use features::{Gate, KubernetesVersion};
+use features::{Features, Gate, KubernetesVersion};
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
@@ -91,13 +91,9 @@ impl RuntimeView {
 
 type Quantities = BTreeMap<String, Quantity>;
 
-fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64) -> Quantities {
+fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64, features: Features) -> Quantities {
     let cpu = if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") };
-    let disk = if features::current().version() >= KubernetesVersion::V1_37 {
-        disk.to_string()
-    } else {
-        format!("{}Ki", disk / 1024)
-    };
+    let disk = if features.since(KubernetesVersion::V1_37) { disk.to_string() } else { format!("{}Ki", disk / 1024) };
     let mut map = BTreeMap::from([
         ("cpu".to_string(), Quantity(cpu)),
         ("memory".to_string(), Quantity(format!("{}Ki", memory / 1024))),
@@ -122,9 +118,9 @@ pub(super) fn status(
 ) -> NodeStatus {
     let (pods, (millis, memory, disk)) = (config.kubelet.max_pods, allocatable(machine, config));
     let disk = disk.saturating_sub(local.volume_bytes);
-    let mut allocatable = quantities(machine, pods, millis, memory, disk);
+    let mut allocatable = quantities(machine, pods, millis, memory, disk, config.features);
     let (millis, memory, disk) = (machine.cpus * 1000, machine.memory_bytes, machine.disk_bytes);
-    let mut capacity = quantities(machine, pods, millis, memory, disk);
+    let mut capacity = quantities(machine, pods, millis, memory, disk, config.features);
     for (name, devices) in &local.devices {
         capacity.insert(name.clone(), Quantity(devices.total.to_string()));
         allocatable.insert(name.clone(), Quantity(devices.healthy.to_string()));
@@ -142,7 +138,7 @@ pub(super) fn status(
             kubelet_endpoint: Some(DaemonEndpoint { port: config.kubelet_port.into() }),
         }),
         images: Some(images(&runtime.images)),
-        node_info: Some(info(machine, runtime)),
+        node_info: Some(info(machine, runtime, config.features)),
         features: runtime
             .runtime_features
             .supplemental_groups_policy
@@ -189,7 +185,7 @@ fn handlers(runtime_features: &RuntimeFeatures) -> Option<Vec<NodeRuntimeHandler
     (!all.is_empty()).then_some(all)
 }
 
-fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
+fn info(machine: &Machine, runtime: &RuntimeView, features: Features) -> NodeSystemInfo {
     NodeSystemInfo {
         architecture: machine.architecture.into(),
         boot_id: machine.boot_id.clone(),
@@ -200,11 +196,11 @@ fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
         ),
         kernel_version: machine.kernel.clone(),
         kube_proxy_version: String::new(),
-        kubelet_version: features::current().version().git_version(),
+        kubelet_version: features.version().git_version(),
         machine_id: machine.machine_id.clone(),
         operating_system: "linux".into(),
         os_image: machine.os_image.clone(),
-        running_in_user_namespace: features::enabled(Gate::KubeletInUserNamespace).then_some(machine.in_user_namespace),
+        running_in_user_namespace: features.enabled(Gate::KubeletInUserNamespace).then_some(machine.in_user_namespace),
         system_uuid: machine.system_uuid.clone(),
         swap: (machine.swap_bytes > 0).then(|| NodeSwapStatus { capacity: i64::try_from(machine.swap_bytes).ok() }),
     }
@@ -296,10 +292,15 @@ mod tests {
     }
 
     fn build(runtime: &RuntimeView, previous: &NodeStatus, second: i64) -> NodeStatus {
+        build_with(Features::NEWEST, runtime, previous, second)
+    }
+
+    fn build_with(features: Features, runtime: &RuntimeView, previous: &NodeStatus, second: i64) -> NodeStatus {
         let pem = Pem::Inline(String::new());
         let identity = Identity { cert: pem.clone(), key: pem.clone() };
         let ip = std::net::IpAddr::from([1, 2, 3, 4]);
-        let config = AgentConfig::new("https://a:1", pem, identity.clone(), identity, "n", ip, "/d");
+        let mut config = AgentConfig::new("https://a:1", pem, identity.clone(), identity, "n", ip, "/d");
+        config.features = features;
         let machine = Machine { cpus: 2, memory_bytes: 1 << 30, disk_bytes: 1 << 40, ..Default::default() };
         status(
             &config,
@@ -316,8 +317,7 @@ mod tests {
         for (version, storage, in_user_namespace) in
             [(KubernetesVersion::V1_37, "1099511627776", Some(false)), (KubernetesVersion::V1_36, "1073741824Ki", None)]
         {
-            features::set(features::Features::of(version));
-            let status = build(&runtime(true), &NodeStatus::default(), 1);
+            let status = build_with(Features::of(version), &runtime(true), &NodeStatus::default(), 1);
             let capacity = status.capacity.expect("a capacity");
             assert_eq!(capacity["ephemeral-storage"].0, storage);
             let info = status.node_info.expect("the node's info");

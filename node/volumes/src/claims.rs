@@ -19,7 +19,7 @@ mod volume_to_mount;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use features::Gate;
+use features::{Features, Gate};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Secret, SecretReference, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
@@ -68,6 +68,7 @@ pub(super) struct Claims {
     pub(super) host_paths: Mutex<HashMap<(String, String), HostPathVolume>>,
     pub(super) locks: VolumeLocks,
     pub(super) usage_cache: PathCalls<Usage>,
+    pub features: Features,
 }
 
 /// One lock for each volume, held during an operation on it.
@@ -285,8 +286,8 @@ impl Claims {
         // The cluster's version changes without a drain. A volume that is in use keeps its gate, or else the next pod of a rolling update
         // would get another label, and wait for the pod that it replaces.
         let in_use = self.records.selinux_mount_gate(&data.unique_name());
-        data.selinux_mount_gate = in_use.unwrap_or_else(|| features::enabled(Gate::SELinuxMount));
-        let features = features::current().with(Gate::SELinuxMount, data.selinux_mount_gate);
+        data.selinux_mount_gate = in_use.unwrap_or_else(|| self.features.enabled(Gate::SELinuxMount));
+        let features = self.features.with(Gate::SELinuxMount, data.selinux_mount_gate);
         let label = selinux::mount_label(pod, &to_mount.volume, &to_mount.modes, contexts, features);
         data.selinux_label = label.map_err(|why| to_mount.rejected(&why.to_string()))?;
         Ok(())

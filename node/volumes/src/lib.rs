@@ -42,6 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use features::Features;
 use futures::StreamExt;
 use futures::future::{join_all, join3};
 use jiff::Timestamp;
@@ -144,6 +145,7 @@ impl Volumes {
         recorder: Recorder,
         node: watch::Receiver<Arc<Node>>,
         selinux: Option<bool>,
+        features: Features,
         stop: &CancellationToken,
     ) -> std::io::Result<Volumes> {
         let kubelet_dir = KubeletDir::open(agent_dir)?;
@@ -165,6 +167,7 @@ impl Volumes {
             host_paths: Default::default(),
             locks: Default::default(),
             usage_cache: Default::default(),
+            features,
         };
         Ok(Volumes {
             pods_dir: kubelet_dir.pods(),

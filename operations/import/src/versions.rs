@@ -11,13 +11,16 @@ use api_machinery::{
     Form, Kind, ObjectExt, ObjectMutExt, ProtobufError, Schema, apply_defaults, decode, decode_protobuf, is_protobuf,
     parse_stored,
 };
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use prost::Message;
 use serde_json::{Value, json};
 
 use crate::ConvertError;
 
 const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
+
+/// The features with which objects are converted and defaulted. The oldest version adds no field that the new cluster might lack.
+const FEATURES: Features = Features::of(KubernetesVersion::OLDEST);
 
 /// Decodes an imported object and applies its defaults, using the oldest supported Kubernetes schema that has all of the object's fields.
 /// That way the object gains no field that the source cluster's Kubernetes version lacks. The source's version cannot be used directly,
@@ -75,12 +78,12 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
         "policy/v1beta1" => budget_to_v1(&mut object),
         _ => {}
     }
-    api_server::to_storage_version(&mut object);
+    api_server::to_storage_version(&mut object, FEATURES);
     if object.api_version() != kind.api_version(&kind.storage_version) {
         return Err(ConvertError::Version(written_as));
     }
     let mut object = completed(kind, &object)?.ok_or(ConvertError::Version(written_as))?;
-    validation::strategy_for(&kind.group, &kind.kind).default(&mut object);
+    validation::strategy_for(&kind.group, &kind.kind, FEATURES).default(&mut object);
     object.remove_field(&["metadata", "selfLink"]);
     object.remove_field(&["metadata", "resourceVersion"]);
     Ok(object)

@@ -64,8 +64,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a test cluster with the objects of a `State`, and returns once the API is served. The process's Kubernetes version and
-    /// feature gates must already be those of the state.
+    /// Starts a test cluster with the objects of a `State`, and returns once the API is served.
     pub async fn start(options: Options, State { header, objects }: State) -> Result<Self> {
         let directory = TempDir::create("/tmp")?;
         // Syncing the certificates would take longer than the rest of the start.
@@ -120,7 +119,8 @@ impl Cluster {
     /// Creates `count` simulated Nodes and returns their names. It also acts as the agent of these Nodes and of all others that have the
     /// simulation label.
     pub async fn simulate_nodes(&mut self, count: u16) -> Result<Vec<String>> {
-        self.spawn(simulation::run(self.client.clone(), self.header.settings.cluster_cidrs.clone()));
+        let settings = &self.header.settings;
+        self.spawn(simulation::run(self.client.clone(), settings.cluster_cidrs.clone(), settings.features()));
         simulation::create(&self.client, count).await.context("cannot create the simulated nodes")
     }
 
@@ -204,7 +204,7 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
         autoscaling: Default::default(),
         node_lifecycle: options.node_lifecycle,
         default_tolerations: options.default_tolerations,
-        version: header.settings.kubernetes_version.git_version(),
+        features: header.settings.features(),
         store_cluster_id: 1,
         isolation: Isolation::when(move || is_isolated),
         health: Health::default(),

@@ -7,6 +7,7 @@ mod volumes;
 
 use api_client::{Client, Informers, Kind};
 use api_machinery::{ObjectExt, Status};
+use features::Features;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -30,10 +31,10 @@ pub(crate) async fn create(client: &Client, count: u16) -> Result<Vec<String>, S
 }
 
 /// Simulates a test cluster's nodes, pods and volumes until the future is dropped. Each pod gets one address from each of `pod_ranges`.
-pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>) {
+pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>, features: Features) {
     let informers = Informers::new(client.backend().clone());
     tokio::join!(
-        nodes::run(&client, &informers),
+        nodes::run(&client, &informers, features),
         pods::run(&client, &informers, &pod_ranges),
         volumes::run(&client, &informers)
     );

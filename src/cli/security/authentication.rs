@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use auth::{AuthenticationConfiguration, AuthenticationFlags, AuthenticationOptions, TokenFile, TokenWebhook};
 use clap::Args;
 use config_files::Reloadable;
+use features::Features;
 
 use super::oidc::OidcArgs;
 use super::{Fingerprints, webhook};
@@ -43,16 +44,17 @@ impl AuthenticationArgs {
     pub(super) fn load(
         &self,
         own_issuers: &[String],
+        features: Features,
         fingerprints: &mut Fingerprints,
     ) -> Result<AuthenticationOptions> {
         let flags =
             AuthenticationFlags { anonymous_auth: self.anonymous_auth, service_account_issuers: own_issuers.to_vec() };
         let configuration = match &self.authentication_config {
-            Some(file) => {
-                Reloadable::open(file, move |text, previous| AuthenticationConfiguration::parse(text, &flags, previous))
-                    .context("--authentication-config")?
-            }
-            None => Reloadable::fixed(self.oidc.load(&flags, fingerprints)?),
+            Some(file) => Reloadable::open(file, move |text, previous| {
+                AuthenticationConfiguration::parse(text, &flags, previous, features)
+            })
+            .context("--authentication-config")?,
+            None => Reloadable::fixed(self.oidc.load(&flags, features, fingerprints)?),
         };
         let token_file = match &self.token_auth_file {
             Some(file) => Reloadable::open(file, |text, _| TokenFile::parse(text)).context("--token-auth-file")?,

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use auth::{AuthorizationConfiguration, WebhookAuthorizer};
 use clap::Args;
 use config_files::{ConfigError, Reloadable};
+use features::Features;
 
 use super::{Fingerprints, webhook};
 use crate::cli::node_loss::time;
@@ -40,10 +41,11 @@ impl AuthorizationArgs {
     pub(super) fn load(
         &self,
         of_modes: OfModes,
+        features: Features,
         fingerprints: &mut Fingerprints,
     ) -> Result<Reloadable<AuthorizationConfiguration>> {
         if let Some(file) = &self.authorization_config {
-            return Reloadable::open(file, |text, _| AuthorizationConfiguration::parse(text))
+            return Reloadable::open(file, move |text, _| AuthorizationConfiguration::parse(text, features))
                 .context("--authorization-config");
         }
         let modes: Vec<String> = self.authorization_mode.split(',').map(|mode| mode.trim().to_owned()).collect();

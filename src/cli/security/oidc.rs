@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use auth::{AuthenticationConfiguration, AuthenticationFlags, signing_algorithms};
 use clap::Args;
 use config_files::ConfigError;
+use features::Features;
 use serde_json::{Value, json};
 
 use super::Fingerprints;
@@ -65,11 +66,12 @@ impl OidcArgs {
     pub(super) fn load(
         &self,
         flags: &AuthenticationFlags,
+        features: Features,
         fingerprints: &mut Fingerprints,
     ) -> Result<AuthenticationConfiguration> {
         let jwt = self.oidc_issuer_url.as_deref().map(|url| self.jwt(url)).transpose()?;
         fingerprints.add("--oidc-*", jwt.as_ref().map(|jwt| (jwt.to_string(), &self.oidc_signing_algs)));
-        AuthenticationConfiguration::of_flags(flags, jwt, &self.oidc_signing_algs).map_err(|mut error| {
+        AuthenticationConfiguration::of_flags(flags, jwt, &self.oidc_signing_algs, features).map_err(|mut error| {
             if let ConfigError::Field { field, .. } = &mut error
                 && let Some((_, flag)) = FIELDS.iter().find(|(known, _)| known == field)
             {

@@ -12,33 +12,30 @@ use super::{ResolvedConfig, address};
 use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
 
-/// Sets this process's Kubernetes version and feature gates to the cluster's `features`, and returns the API server's security settings.
-/// Those were loaded before the store was read, with the features that this machine last knew, so they are reloaded if the cluster's
-/// features differ.
-pub(super) fn adopt_features(args: &ServerArgs, resolved: &ResolvedConfig, features: Features) -> Result<Security> {
+/// Logs the cluster's `features`, and returns the API server's security settings as these features read them.
+pub(super) fn security_for(args: &ServerArgs, resolved: &ResolvedConfig, features: Features) -> Result<Security> {
     tracing::info!("the cluster has Kubernetes {features}");
     args.kubernetes.warn_about_gates(features.version());
-    if features == features::current() {
+    if features == Features::NEWEST {
         return Ok(resolved.security.clone());
     }
-    features::set(features);
-    Security::load(args)
+    Security::load(args, features)
 }
 
-/// Builds the task that restarts this master when the cluster's Kubernetes version or feature gates change. Call it after
-/// [`adopt_features`].
+/// Builds the task that restarts this master when the cluster's Kubernetes version or feature gates change.
 pub(super) fn follower(
     store: &raft_store::Store,
     resolved: &ResolvedConfig,
     settings: &settings::Current,
     living: &LivingMasters,
+    features: Features,
 ) -> Follower {
     let check = resolved.health.check("kubernetes-version", "");
     let admission = &resolved.security.options.admission;
     Follower {
         store: store.clone(),
         name: resolved.node_name.clone(),
-        running: features::current(),
+        running: features,
         has_admission_manifests: admission.manifest_hashes().is_some(),
         current: settings.clone(),
         living: living.clone(),
@@ -73,6 +70,7 @@ pub(super) fn control_plane_config(
     security: &Security,
     settings: &settings::Current,
     store_cluster_id: u64,
+    features: Features,
 ) -> ControlPlaneConfig {
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
@@ -109,7 +107,7 @@ pub(super) fn control_plane_config(
         min_tls: args.serving.tls_min_version,
         node_lifecycle: args.node_loss.node_lifecycle(),
         default_tolerations: args.node_loss.default_tolerations(),
-        version: features::current().version().git_version(),
+        features,
         store_cluster_id,
         isolation: masters::copy::isolation(args.data_dir.join("server")),
         health: resolved.health.clone(),

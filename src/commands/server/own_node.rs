@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use anyhow::{Result, anyhow};
 use cluster_settings::ClusterSettings;
 use control_plane::ControlPlane;
+use features::Features;
 use machine::data_disk::{VOLUMES, check_links};
 use masters::settings::Current;
 use node::{AgentConfig, Identity, Pem};
@@ -22,6 +23,7 @@ pub(super) struct EarlyAgent {
     /// The cluster settings that the master's node agent uses. They start as the copy stored on disk, and are replaced with the cluster's
     /// current settings once those can be read.
     settings: watch::Sender<ClusterSettings>,
+    features: watch::Sender<Features>,
 }
 
 /// Starts this master's node agent before the store has a quorum. It does so only if `--offline-start` is set and the agent has stored its
@@ -37,14 +39,15 @@ pub(super) fn start_before_quorum(
         return None;
     }
     let (settings, current) = watch::channel(opened.settings.clone());
+    let (features, running) = watch::channel(opened.settings.features());
     let server = address::local(args, resolved.own_address);
-    let config = config(args, resolved, &current, server, &opened.pki)
+    let config = config(args, resolved, &current, running, server, &opened.pki)
         .inspect_err(|error| tracing::warn!("the node waits for a quorum: {error:#}"))
         .ok()?;
     let shutdown = config.shutdown.clone();
     let agent = spawn(args, resolved, config, &lifetime.shutdown);
     lifetime.tasks.spawn(agent);
-    Some(EarlyAgent { shutdown, settings })
+    Some(EarlyAgent { shutdown, settings, features })
 }
 
 /// Starts the master's node agent. Returns `None` with `--disable-agent`, or if the agent is already running.
@@ -56,6 +59,7 @@ pub(super) fn start(
     pki: &Pki,
     shutdown: node::Shutdown,
     lifetime: &Lifetime,
+    features: Features,
 ) -> Result<Option<JoinHandle<()>>> {
     if args.disable_agent {
         return Ok(None);
@@ -63,12 +67,14 @@ pub(super) fn start(
     control_plane.join_pod_network();
     let stop = lifetime.shutdown.clone();
     if let Some(early) = &lifetime.early_agent {
+        // The agent reads them when the settings make it restart.
+        early.features.send_replace(features);
         let forward = forward(settings.clone(), early.settings.clone());
         lifetime.tasks.spawn(stop.run_until_cancelled_owned(forward));
         return Ok(None);
     }
     let server = control_plane.local_address();
-    let mut config = config(args, resolved, settings, server, pki)?;
+    let mut config = config(args, resolved, settings, watch::channel(features).1, server, pki)?;
     config.shutdown = shutdown;
     Ok(Some(spawn(args, resolved, config, &stop)))
 }
@@ -108,6 +114,7 @@ fn config(
     args: &ServerArgs,
     resolved: &ResolvedConfig,
     settings: &Current,
+    features: watch::Receiver<Features>,
     server: SocketAddr,
     pki: &Pki,
 ) -> Result<AgentConfig> {
@@ -132,6 +139,7 @@ fn config(
         config.node_ips.clone_from(&addresses.0);
     }
     config.settings = Some(settings.clone());
+    config.master_features = Some(features);
     config.health = resolved.node_health.clone();
     Ok(config)
 }

@@ -8,6 +8,7 @@ use api_client::{Client, User, Verb};
 use api_machinery::ObjectExt;
 use api_server::{ApiServer, KeyRange, MemoryStore, Op, SecurityConfig, SecurityParts, Settings, Store, Txn};
 use bytes::Bytes;
+use features::Features;
 use futures::FutureExt;
 use pki::{Pki, PkiConfig};
 use serde_json::Value;
@@ -53,8 +54,8 @@ impl Cluster {
                 advertise_address: "127.0.0.1:6443".parse().unwrap(),
                 service_cidr: ([10, 43, 0, 0].into(), 16),
                 service_ranges: Default::default(),
-                version: "v1.36.0".into(),
                 commit: String::new(),
+                features: Features::NEWEST,
             },
             extensions: Vec::new(),
             health: Default::default(),

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use api_machinery::{Text, group_version};
 use auth::UserInfo;
+use features::Features;
 use serde_json::Value;
 
 use super::options::OperationOptions;
@@ -52,7 +53,7 @@ impl GroupVersionKind {
 }
 
 /// One write, as admission sees it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Attributes {
     pub operation: Operation,
     /// The verb that the request was authorized with. It tells a `patch` from an `update`.
@@ -86,6 +87,35 @@ pub struct Attributes {
     pub recorder: Arc<RequestRecorder>,
     /// Which mutating webhooks and policies are to be called again.
     pub reinvocation: ReinvocationContext,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
+}
+
+#[cfg(test)]
+impl Default for Attributes {
+    fn default() -> Self {
+        Self {
+            operation: Operation::default(),
+            verb: "",
+            group: String::new(),
+            version: String::new(),
+            resource: String::new(),
+            subresource: String::new(),
+            kind: GroupVersionKind::default(),
+            namespace: String::new(),
+            name: String::new(),
+            object: None,
+            old: None,
+            user: Arc::default(),
+            is_bootstrap: false,
+            dry_run: false,
+            options: OperationOptions::default(),
+            deadline: None,
+            recorder: Arc::default(),
+            reinvocation: ReinvocationContext::default(),
+            features: Features::NEWEST,
+        }
+    }
 }
 
 impl Attributes {

@@ -18,7 +18,7 @@ pub(super) fn is_exempt_from_policies(write: &Attributes) -> bool {
 }
 
 pub(super) fn is_exempt_from_webhooks(write: &Attributes) -> bool {
-    is_review(&write.group, &write.resource) && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
+    is_review(&write.group, &write.resource) && write.features.enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
 }
 
 /// Returns whether the write is exempt from the admission webhooks and policies that are stored in the API. Webhooks and policies that are
@@ -49,6 +49,7 @@ mod tests {
     use std::sync::Arc;
 
     use auth::UserInfo;
+    use features::Features;
 
     use super::*;
 
@@ -84,13 +85,13 @@ mod tests {
 
     #[test]
     fn token_reviews_always_skip_policies_and_skip_webhooks_only_with_the_feature_gate() {
-        let review = Attributes {
+        let mut review = Attributes {
             group: "authentication.k8s.io".into(),
             resource: "tokenreviews".into(),
             ..Attributes::default()
         };
         for is_on in [false, true] {
-            features::set(features::current().with(Gate::ExcludeAdmissionWebhookVirtualResources, is_on));
+            review.features = Features::NEWEST.with(Gate::ExcludeAdmissionWebhookVirtualResources, is_on);
             assert!(is_exempt_from_policies(&review));
             assert_eq!(is_exempt_from_webhooks(&review), is_on);
         }

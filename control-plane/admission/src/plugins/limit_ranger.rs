@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use api_client::{AdminKind, ObjectReader};
-use api_machinery::versions::since;
 use api_machinery::{ObjectExt, Quantity, Status};
 use component_helpers::resource::{Field, Options, ResourceList, pod_total, quantities};
 use dyn_async::dyn_async;
@@ -66,7 +65,7 @@ impl Admission for LimitRanger {
         }
         // An update is not rejected for values that it leaves alone.
         let old = attributes.old.as_deref();
-        let old = old.filter(|_| since(KubernetesVersion::V1_37));
+        let old = old.filter(|_| attributes.features.since(KubernetesVersion::V1_37));
         for range in self.reader.list(AdminKind::LIMIT_RANGES, Some(&attributes.namespace)) {
             let mut errors = Vec::new();
             for limit in range.list(&["spec", "limits"]) {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use config_files::{ConfigError, Reloadable, decode_kind, require};
-use features::Gate;
+use features::{Features, Gate};
 use health::Health;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -86,7 +86,7 @@ pub(super) struct Manifests {
 
 impl Manifests {
     /// Decodes a plugin's configuration, and loads the directory that it names, if any.
-    pub fn open(plugin: &'static Plugin, document: Value) -> Result<Option<Self>, ConfigError> {
+    pub fn open(plugin: &'static Plugin, document: Value, features: Features) -> Result<Option<Self>, ConfigError> {
         let versions = ["apiserver.config.k8s.io/v1"];
         let configuration: Configuration = decode_kind(document, plugin.configuration, &versions)?;
         require(
@@ -98,7 +98,7 @@ impl Manifests {
         if directory.as_os_str().is_empty() {
             return Ok(None);
         }
-        let features = features::current();
+
         require(
             features.enabled(Gate::ManifestBasedAdmissionControlConfig),
             FIELD,
@@ -107,7 +107,7 @@ impl Manifests {
             ),
         )?;
         require(directory.is_absolute(), FIELD, "must be an absolute path")?;
-        let objects = Reloadable::open_directory(&directory, |files| objects::load(plugin, files));
+        let objects = Reloadable::open_directory(&directory, move |files| objects::load(plugin, files, features));
         let objects = objects.map_err(|error| ConfigError::field(FIELD, error))?;
         Ok(Some(Self { plugin, objects }))
     }

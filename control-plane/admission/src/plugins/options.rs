@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use config_files::{APISERVER_CONFIG, ConfigError, beside, decode_kind, each, parse, read, require};
+use features::Features;
 use futures::future::join_all;
 use health::Health;
 use serde::Deserialize;
@@ -120,7 +121,12 @@ impl fmt::Debug for AdmissionOptions {
 
 impl AdmissionOptions {
     /// Builds the options from the lists of enabled and disabled plugins and from `--admission-control-config-file`.
-    pub fn load(enable: &[String], disable: &[String], file: Option<&Path>) -> Result<Self, ConfigError> {
+    pub fn load(
+        enable: &[String],
+        disable: &[String],
+        file: Option<&Path>,
+        features: Features,
+    ) -> Result<Self, ConfigError> {
         let mut options = Self::default();
         options.switch(ENABLE, enable, &OFF_BY_DEFAULT, &ON_BY_DEFAULT)?;
         options.switch(DISABLE, disable, &ON_BY_DEFAULT, &[&OFF_BY_DEFAULT[..], &ABSENT].concat())?;
@@ -128,7 +134,7 @@ impl AdmissionOptions {
             return Err(ConfigError::field(ENABLE, format!("{both} is also in {DISABLE}")));
         }
         let configured = match file {
-            Some(file) => options.configure_all(&read(file)?, file).map_err(|error| error.in_file(file))?,
+            Some(file) => options.configure_all(&read(file)?, file, features).map_err(|error| error.in_file(file))?,
             None => BTreeSet::new(),
         };
         for name in ["EventRateLimit", "ImagePolicyWebhook"] {
@@ -179,17 +185,18 @@ impl AdmissionOptions {
     }
 
     /// Applies an AdmissionConfiguration, and returns the names of the plugins that it configures.
-    fn configure_all(&mut self, text: &str, file: &Path) -> Result<BTreeSet<String>, ConfigError> {
+    fn configure_all(&mut self, text: &str, file: &Path, features: Features) -> Result<BTreeSet<String>, ConfigError> {
         let document: Document = decode_kind(parse(text)?, "AdmissionConfiguration", &APISERVER_CONFIG)?;
         let mut names = BTreeSet::new();
         each("plugins", document.plugins, |PluginSpec { name, path, configuration }| {
             require(names.insert(name.clone()), "name", "another item has the same")?;
             match (configuration, path.map(|path| beside(file, &path))) {
                 (Some(document), _) => {
-                    self.configure(&name, document, file).map_err(|error| error.below("configuration"))
+                    self.configure(&name, document, file, features).map_err(|error| error.below("configuration"))
                 }
                 (None, Some(path)) => {
-                    let configured = parse(&read(&path)?).and_then(|document| self.configure(&name, document, &path));
+                    let configured =
+                        parse(&read(&path)?).and_then(|document| self.configure(&name, document, &path, features));
                     configured.map_err(|error| error.in_file(&path))
                 }
                 (None, None) => Err(ConfigError::field("configuration", "required unless path is set")),
@@ -198,7 +205,7 @@ impl AdmissionOptions {
         Ok(names)
     }
 
-    fn configure(&mut self, plugin: &str, document: Value, file: &Path) -> Result<(), ConfigError> {
+    fn configure(&mut self, plugin: &str, document: Value, file: &Path, features: Features) -> Result<(), ConfigError> {
         match plugin {
             _ if !self.is_enabled(plugin) => tracing::warn!(
                 plugin,
@@ -214,7 +221,7 @@ impl AdmissionOptions {
             _ => {
                 let why = format!("no configuration of {plugin} is supported: remove this item");
                 let plugin = Plugin::named(plugin).ok_or_else(|| ConfigError::field("kind", why))?;
-                let manifests = Manifests::open(plugin, document)?;
+                let manifests = Manifests::open(plugin, document, features)?;
                 self.manifests.extend(manifests.map(|one| (plugin.name, one)));
             }
         }

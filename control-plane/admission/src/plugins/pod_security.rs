@@ -16,6 +16,7 @@ use std::sync::Arc;
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, go_quote};
 use dyn_async::dyn_async;
+use features::Features;
 use serde_json::Value;
 
 use super::forbid;
@@ -51,8 +52,8 @@ pub(super) struct PodSecurity {
 }
 
 /// Returns a description of the pod's violations of the policy, if it has any.
-fn violation(policy: Policy, pod: &Value) -> Option<String> {
-    let found: Vec<String> = violations(policy, pod).iter().map(Violation::to_string).collect();
+fn violation(policy: Policy, pod: &Value, features: Features) -> Option<String> {
+    let found: Vec<String> = violations(policy, pod, features).iter().map(Violation::to_string).collect();
     (!found.is_empty()).then(|| {
         let policy = go_quote(&policy.to_string());
         format!("PodSecurity {policy}: {}", found.join(", "))
@@ -70,25 +71,25 @@ impl PodSecurity {
         }
         let namespace = self.reader.get("", "namespaces", "", &attributes.namespace);
         let policies = namespace.map_or(*defaults, |namespace| defaults.in_namespace(&namespace));
-        if let Some(found) = violation(policies.audit, pod) {
+        if let Some(found) = violation(policies.audit, pod, attributes.features) {
             let key = "pod-security.kubernetes.io/audit-violations";
             recorder.annotate(AuditLevel::Metadata, key, || format!("would violate {found}"));
         }
         if attributes.resource == "pods" {
             let key = "pod-security.kubernetes.io/enforce-policy";
             recorder.annotate(AuditLevel::Metadata, key, || policies.enforce.to_string());
-            if let Some(found) = violation(policies.enforce, pod) {
+            if let Some(found) = violation(policies.enforce, pod, attributes.features) {
                 return Err(forbid(attributes, format!("violates {found}")));
             }
         }
-        if let Some(found) = violation(policies.warn, pod) {
+        if let Some(found) = violation(policies.warn, pod, attributes.features) {
             recorder.warn(format!("would violate {found}"));
         }
         Ok(())
     }
 
     /// Returns warnings about existing pods that violate the namespace's new policy.
-    fn existing(&self, namespace: &Value, old: &Value) -> Vec<String> {
+    fn existing(&self, namespace: &Value, old: &Value, features: Features) -> Vec<String> {
         let Configuration { defaults, exemptions } = &self.configuration;
         let [new, old] = [namespace, old].map(|one| defaults.in_namespace(one).enforce);
         if new == old || new.level == Level::Privileged || (new.minor == old.minor && new.level < old.level) {
@@ -107,7 +108,7 @@ impl PodSecurity {
                 return;
             }
             checked += 1;
-            let reasons: Vec<String> = violations(new, pod).into_iter().map(|v| v.reason).collect();
+            let reasons: Vec<String> = violations(new, pod, features).into_iter().map(|v| v.reason).collect();
             if !reasons.is_empty() {
                 by_reason.entry(reasons.join(", ")).or_insert_with(|| (pod.name().into(), 0)).1 += 1;
             }
@@ -183,7 +184,7 @@ impl Admission for PodSecurity {
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         if let ("namespaces", Some(namespace)) = (attributes.resource.as_str(), &attributes.object) {
             let old = attributes.old.as_deref().unwrap_or(&Value::Null);
-            let warnings = self.existing(namespace, old).into_iter();
+            let warnings = self.existing(namespace, old, attributes.features).into_iter();
             warnings.for_each(|sentence| attributes.recorder.warn(sentence));
         }
         Ok(())
@@ -209,6 +210,7 @@ impl Admission for PodSecurity {
 
 #[cfg(test)]
 mod tests {
+    use features::KubernetesVersion;
     use serde_json::json;
 
     use super::*;
@@ -218,10 +220,11 @@ mod tests {
         for said in [json!({}), json!({"os": {"name": "windows"}}), json!({"hostUsers": false})] {
             let mut pod = json!({"spec": said});
             pod["spec"]["containers"] = json!([{"name": "c", "securityContext": {"runAsUser": 0}}]);
-            let reasons: Vec<String> = violations(Policy { level: Level::Restricted, minor: None }, &pod)
-                .into_iter()
-                .map(|violation| violation.reason)
-                .collect();
+            let reasons: Vec<String> =
+                violations(Policy { level: Level::Restricted, minor: None }, &pod, Features::NEWEST)
+                    .into_iter()
+                    .map(|violation| violation.reason)
+                    .collect();
             let expect = [
                 "allowPrivilegeEscalation != false",
                 "unrestricted capabilities",
@@ -248,8 +251,6 @@ mod tests {
 
     #[test]
     fn newer_sysctls_are_allowed_only_if_cluster_and_namespace_policy_versions_are_new_enough() {
-        use features::{Features, KubernetesVersion};
-
         let pod = json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat"}]}}});
         for (version, minor, is_allowed) in [
             (KubernetesVersion::V1_36, None, false),
@@ -257,8 +258,8 @@ mod tests {
             (KubernetesVersion::V1_37, Some(36), false),
             (KubernetesVersion::V1_37, None, true),
         ] {
-            features::set(Features::of(version));
-            let found = violations(Policy { level: Level::Baseline, minor }, &pod);
+            let features = Features::of(version);
+            let found = violations(Policy { level: Level::Baseline, minor }, &pod, features);
             assert_eq!(found.is_empty(), is_allowed, "{version} {minor:?}");
         }
     }

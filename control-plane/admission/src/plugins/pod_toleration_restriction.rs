@@ -106,7 +106,7 @@ impl Admission for PodTolerationRestriction {
         let Some(pod) = &mut attributes.object else {
             return Ok(());
         };
-        if pod_qos(&*pod) != QosClass::BestEffort {
+        if pod_qos(&*pod, attributes.features) != QosClass::BestEffort {
             added.push(Toleration {
                 key: "node.kubernetes.io/memory-pressure".into(),
                 operator: "Exists".into(),

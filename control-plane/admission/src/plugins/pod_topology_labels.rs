@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status};
 use dyn_async::dyn_async;
+use features::Gate;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
@@ -26,7 +27,7 @@ impl Admission for PodTopologyLabels {
     fn handles(&self, attributes: &Attributes) -> bool {
         attributes.operation == Operation::Create
             && (attributes.is("", "pods") || attributes.is("", "pods/binding"))
-            && features::enabled(features::Gate::PodTopologyLabelsAdmission)
+            && attributes.features.enabled(Gate::PodTopologyLabelsAdmission)
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {

@@ -68,7 +68,7 @@ impl ResourceQuota {
         if tracked.is_empty() {
             return Ok(None);
         }
-        let matches = scope::matches(quota, group, resource, object);
+        let matches = scope::matches(quota, group, resource, object, attributes.features);
         if matches
             && (group, resource) == ("", "pods")
             && let Some(missing) = usage::missing_requests(object, &tracked)
@@ -76,7 +76,7 @@ impl ResourceQuota {
             return Err(forbid(attributes, format!("failed quota: {}: {missing}", quota.name())));
         }
         let of = |object: &Value| {
-            if scope::matches(quota, group, resource, object) {
+            if scope::matches(quota, group, resource, object, attributes.features) {
                 usage::of(&*self.reader, group, resource, object)
             } else {
                 ResourceList::new()
@@ -99,7 +99,7 @@ impl ResourceQuota {
         }
         // Not counted yet, or counted before something went away: recount before refusing.
         self.catch_up().await?;
-        let used = count::usage(self.reader.clone(), quota.clone()).await?;
+        let used = count::usage(self.reader.clone(), quota.clone(), attributes.features).await?;
         add_within_quota(quota, &hard, used, &delta).map(Some).map_err(|reason| forbid(attributes, reason))
     }
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use dialer::Connector;
-use features::Gate;
+use features::{Features, Gate};
 use http_body_util::Full;
 use hyper_util::client::legacy::Client;
 use parking_lot::Mutex;
@@ -18,6 +18,8 @@ const POOLS_LIMIT: usize = 256;
 pub(super) type HttpClient = Client<Connector, Full<Bytes>>;
 
 pub(super) struct Pools {
+    /// Whether calls are spread over the endpoints of a Service.
+    balances: bool,
     connector: Connector,
     common: HttpClient,
     /// The connection pool for each endpoint of the webhook's Service, keyed by the endpoint's node name and address.
@@ -25,15 +27,15 @@ pub(super) struct Pools {
 }
 
 impl Pools {
-    pub(super) fn new(connector: Connector) -> Self {
-        Self { common: connector.clone().client(), connector, by_endpoint: Mutex::default() }
+    pub(super) fn new(connector: Connector, features: Features) -> Self {
+        let balances = features.enabled(Gate::WebhookRoundTripLoadBalancing);
+        Self { balances, common: connector.clone().client(), connector, by_endpoint: Mutex::default() }
     }
 
     /// Returns the HTTP client for one webhook call. With load balancing enabled, that is the connection pool of one of the webhook's
     /// endpoints.
     pub(super) fn client(&self) -> HttpClient {
-        let balances = features::enabled(Gate::WebhookRoundTripLoadBalancing);
-        let Some(endpoint) = balances.then(|| self.connector.any_endpoint()).flatten() else {
+        let Some(endpoint) = self.balances.then(|| self.connector.any_endpoint()).flatten() else {
             return self.common.clone();
         };
         let mut pools = self.by_endpoint.lock();

@@ -18,7 +18,7 @@ fn servers() -> WebhookServers {
 }
 
 fn behind(proxy: ProxySettings) -> WebhookServers {
-    WebhookServers::behind(proxy, Arc::new(Dialer::new(Arc::new(Objects::default()))))
+    WebhookServers::behind(proxy, Arc::new(Dialer::new(Arc::new(Objects::default()))), Features::NEWEST)
 }
 
 async fn post(servers: &WebhookServers, config: &Value) -> Result<Value, String> {
@@ -63,7 +63,7 @@ async fn webhook_service_reference_resolves_to_a_ready_endpoint() {
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());
     let dialer = Arc::new(Dialer::new(objects.clone()));
-    let servers = WebhookServers::new(dialer.clone());
+    let servers = WebhookServers::new(dialer.clone(), Features::NEWEST);
     let service = json!({"namespace": "default", "name": "hook", "port": 8443, "path": "/x"});
     let config = json!({"service": service, "caBundle": server.ca_bundle});
     let call = async || post(&servers, &config).await;
@@ -97,7 +97,6 @@ async fn webhook_service_reference_resolves_to_a_ready_endpoint() {
 
 #[tokio::test]
 async fn sequential_webhook_calls_are_spread_over_the_endpoints_of_the_service() {
-    features::set(features::current().with(features::Gate::WebhookRoundTripLoadBalancing, true));
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());
     let dialer = Arc::new(Dialer::new(objects.clone()));
@@ -112,7 +111,7 @@ async fn sequential_webhook_calls_are_spread_over_the_endpoints_of_the_service()
     let slice = json!({"metadata": in_default("hook-1"), "ports": [{"port": 9443}], "endpoints": endpoints});
     objects.put("discovery.k8s.io", "endpointslices", slice);
     dialer.add_tunnel("far", fake_servers::tunnel(StatusCode::OK, Some(server.address)).await);
-    let servers = WebhookServers::new(dialer);
+    let servers = WebhookServers::new(dialer, Features::NEWEST);
     let config = json!({"service": {"namespace": "default", "name": "hook"}, "caBundle": server.ca_bundle});
     let _kept = servers.at(&config);
     // Both endpoints lead to the one server, which sees a connection for each. The chance to miss one is 2^-63.

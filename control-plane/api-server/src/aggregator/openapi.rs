@@ -4,6 +4,7 @@
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/controllers/openapi`.
 
 use api_machinery::{OpenApiParts, Schema};
+use features::Features;
 use serde_json::{Map, Value, json};
 
 use super::Aggregator;
@@ -35,7 +36,7 @@ impl Aggregator {
 /// Extracts the parts of an aggregated server's OpenAPI v2 document that are merged into the API server's own document: the paths below
 /// `prefix`, and the types that are not built into Kubernetes. Built-in types can be left out because a type name that both servers use
 /// denotes the same Go type.
-pub(super) fn part(document: Value, prefix: &str) -> OpenApiParts {
+pub(super) fn part(document: Value, prefix: &str, features: Features) -> OpenApiParts {
     let Value::Object(mut document) = document else {
         return OpenApiParts::default();
     };
@@ -48,7 +49,7 @@ pub(super) fn part(document: Value, prefix: &str) -> OpenApiParts {
         let rest = path.strip_prefix(prefix);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
-    definitions.retain(|name, _| Schema::global().named(name).is_none());
+    definitions.retain(|name, _| Schema::of(features.version()).named(name).is_none());
     OpenApiParts { paths, definitions }
 }
 
@@ -64,7 +65,7 @@ mod tests {
             "paths": {"/apis/a.io/v1/": 1, "/apis/a.io/v1/things": 2, "/apis/a.io/v1beta1/things": 3, "/version/": 4},
             "definitions": {meta: "theirs", "thing": "theirs"},
         });
-        let part = part(document, "/apis/a.io/v1");
+        let part = part(document, "/apis/a.io/v1", Features::NEWEST);
         let expect = json!({"/apis/a.io/v1/": 1, "/apis/a.io/v1/things": 2});
         assert_eq!(Value::Object(part.paths), expect);
         assert_eq!(Value::Object(part.definitions), json!({"thing": "theirs"}));

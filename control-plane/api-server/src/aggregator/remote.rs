@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use dialer::{Connector, Location, Trust, client_tls};
+use features::Features;
 use health::Backoff;
 use http::header::{ACCEPT, HeaderValue};
 use http::{Request, StatusCode};
@@ -40,6 +41,7 @@ pub(crate) struct Remote {
     /// Whether the APIService's `Available` condition is true.
     pub is_available: bool,
     pub(super) server: Arc<Server>,
+    features: Features,
 }
 
 /// The connection settings and connections for an aggregated server. They are kept while the APIService's spec is unchanged.
@@ -99,6 +101,7 @@ impl Remote {
             priority,
             is_available: unavailable(service).is_none(),
             server,
+            features: all.registry.snapshot().table.features(),
         }
     }
 
@@ -164,7 +167,7 @@ impl Remote {
             discovered.openapi_v3 = own.as_str().map(str::to_owned);
         }
         if let Ok(document) = self.document("/openapi/v2").await {
-            discovered.openapi_v2 = openapi::part(document, &format!("/apis/{group}/{version}"));
+            discovered.openapi_v2 = openapi::part(document, &format!("/apis/{group}/{version}"), self.features);
         }
         self.server.record(discovered);
         Ok(())

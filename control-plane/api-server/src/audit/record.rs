@@ -13,6 +13,7 @@ use api_machinery::{
 };
 use auth::{Decision, RequestInfo, UserInfo};
 use bytes::Bytes;
+use features::Features;
 use futures::StreamExt;
 use http::HeaderMap;
 use http::header::{HeaderValue, USER_AGENT};
@@ -150,8 +151,8 @@ impl Record {
     }
 
     /// Records the request's outcome. The record of a streaming response ends when the stream does.
-    pub fn conclude(mut self: Box<Self>, outcome: &mut Result<Response, Status>, is_stream: bool) {
-        self.set_response(outcome);
+    pub fn conclude(mut self: Box<Self>, outcome: &mut Result<Response, Status>, is_stream: bool, features: Features) {
+        self.set_response(outcome, features);
         if !is_stream {
             return;
         }
@@ -169,7 +170,7 @@ impl Record {
     }
 
     /// Records the response. A streamed list is buffered if the policy requires the body and the list is not too large for a line.
-    fn set_response(&mut self, outcome: &mut Result<Response, Status>) {
+    fn set_response(&mut self, outcome: &mut Result<Response, Status>, features: Features) {
         let whole = self.wants_response();
         match outcome {
             Ok(response) => {
@@ -181,7 +182,7 @@ impl Record {
                     }
                 }
                 if let ResponseBody::Bytes(body) = &response.body {
-                    let body = as_json(body, whole);
+                    let body = as_json(body, whole, features);
                     // A new object is what was stored, whatever the client sent. An update names the version that it replaces.
                     if self.verb != "create" {
                         self.complete_reference(self.recorder.identity());
@@ -294,11 +295,11 @@ impl Drop for Record {
 
 /// Returns a response body as JSON for the audit log. A protobuf body is converted: completely if `whole` is set, and otherwise only its
 /// metadata.
-fn as_json(body: &Bytes, whole: bool) -> Bytes {
+fn as_json(body: &Bytes, whole: bool, features: Features) -> Bytes {
     if !is_protobuf(body) {
         return body.clone();
     }
-    let schema = Schema::global();
+    let schema = Schema::of(features.version());
     let object = if whole {
         decode_protobuf(schema, body, ("", "")).ok()
     } else {

@@ -5,6 +5,7 @@ use std::path::Path;
 use api_machinery::{ProtobufObject, Status};
 use auth::Decision;
 use bytes::Bytes;
+use features::Features;
 use http::{HeaderMap, Method, StatusCode};
 use serde_json::Value;
 
@@ -61,7 +62,7 @@ fn create(auditor: &Auditor) {
     let body = Bytes::from("{\"metadata\":{\"name\":\"m\",\"managedFields\":[{}]}}");
     record.set_request_body(&body, |body| serde_json::from_slice(body).ok());
     let mut outcome = Ok(Response::json(StatusCode::CREATED, CREATED));
-    record.conclude(&mut outcome, false);
+    record.conclude(&mut outcome, false, Features::NEWEST);
     let Ok(response) = outcome else {
         panic!("the outcome is kept");
     };
@@ -101,10 +102,10 @@ async fn protobuf_responses_are_audited_like_json_responses() {
         let auditor = auditor(directory.path(), &rules);
         let record = begin(&auditor, Method::POST, "/api/v1/namespaces/ns/configmaps");
         let created = CREATED.replacen('{', r#"{"apiVersion":"v1","#, 1);
-        let created = ProtobufObject::encode(created.as_bytes()).expect("JSON");
+        let created = ProtobufObject::encode(Schema::newest(), created.as_bytes()).expect("JSON");
         let body = ResponseBody::Bytes(created.bytes().clone());
         let mut outcome = Ok(Response::new(StatusCode::CREATED, PROTOBUF, body));
-        record.expect("wanted").conclude(&mut outcome, false);
+        record.expect("wanted").conclude(&mut outcome, false, Features::NEWEST);
         let lines = lines(&auditor, directory.path()).await;
         let object = &lines[0]["objectRef"];
         assert_eq!((&object["name"], &object["uid"]), (&"m".into(), &"u".into()));
@@ -122,7 +123,7 @@ async fn audit_policy_decides_which_requests_are_logged_and_in_how_much_detail()
     create(&auditor);
     let record = begin(&auditor, Method::DELETE, "/api/v1/namespaces/ns/configmaps/m");
     let mut refused = Err(Status::not_found("", "configmaps", "m"));
-    record.expect("wanted").conclude(&mut refused, false);
+    record.expect("wanted").conclude(&mut refused, false, Features::NEWEST);
     drop(begin(&auditor, Method::PUT, "/api/v1/nodes/n"));
     let lines = lines(&auditor, directory.path()).await;
     let stages: Vec<&str> = lines.iter().map(|l| l["stage"].as_str().expect("stage")).collect();
@@ -147,7 +148,7 @@ async fn list_response_that_is_too_large_is_omitted_from_the_audit_event() {
         let pieces = std::iter::repeat_n(piece, megabytes).chain(["{}".into()]);
         let body = crate::endpoints::body::ResponseBody::Pieces(Box::new(pieces.map(Ok)));
         let mut outcome = Ok(Response::new(StatusCode::OK, crate::endpoints::JSON, body));
-        record.conclude(&mut outcome, false);
+        record.conclude(&mut outcome, false, Features::NEWEST);
         let sent = outcome.expect("a response").body.collect().await.expect("body");
         assert_eq!(sent.len(), (megabytes << 20) + 2);
         let lines = lines(&auditor, directory.path()).await;
@@ -166,7 +167,7 @@ async fn audit_record_of_a_stream_completes_when_the_stream_ends() {
     let stream = futures::stream::iter([Ok(Bytes::from("x"))]);
     let body = crate::endpoints::body::ResponseBody::Stream(Box::pin(stream));
     let mut outcome = Ok(Response::new(StatusCode::OK, crate::endpoints::JSON, body));
-    record.conclude(&mut outcome, true);
+    record.conclude(&mut outcome, true, Features::NEWEST);
     assert_eq!(lines(&auditor, directory.path()).await.len(), 2);
     drop(outcome);
     let lines = lines(&auditor, directory.path()).await;
@@ -202,7 +203,7 @@ async fn audit_event_of_a_create_takes_the_name_from_the_response_or_on_failure_
         record.track(recorder.clone());
         record.set_request_body(&Bytes::from(r#"{"metadata":{"name":"first","name":"second"}}"#), |_| None);
         recorder.decoded(&serde_json::json!({"metadata": {"name": "second"}}));
-        record.conclude(&mut outcome, false);
+        record.conclude(&mut outcome, false, Features::NEWEST);
     }
     let lines = lines(&auditor, directory.path()).await;
     assert_eq!(Vec::from_iter(lines.iter().map(|line| &line["objectRef"]["name"])), ["m", "second"]);

@@ -132,7 +132,7 @@ impl CrdController {
     fn show(&self) {
         let crd = self.crds.values().flat_map(|crd| &crd.served);
         let resources = self.built_in.iter().chain(crd).cloned();
-        let snapshot = RegistrySnapshot::new(resources, self.crds.clone());
+        let snapshot = RegistrySnapshot::new(resources, self.crds.clone(), self.core.settings.features);
         self.core.registry.replace(snapshot);
     }
 
@@ -185,7 +185,7 @@ fn sync(mut crds: Crds, changes: Changes, core: &Core) -> Synced {
         }
         ended.extend(before.clone());
         let crd = guarded(&name, || {
-            let mut crd = CrdInfo::new(object, &value, &core.caches, &core.webhooks);
+            let mut crd = CrdInfo::new(object, &value, &core.caches, &core.webhooks, core.settings.features);
             if let Some(before) = &before {
                 crd.inherit_views(before);
             }

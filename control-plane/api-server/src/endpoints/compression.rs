@@ -4,6 +4,7 @@
 
 mod gzip;
 
+use features::{Features, Gate};
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
@@ -15,14 +16,14 @@ use crate::endpoints::body::{Pieces, ResponseBody};
 /// The smallest response that is worth compressing. The threshold is that of Kubernetes.
 const SMALLEST_BYTES: u64 = 128 << 10;
 
-pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
+pub(crate) fn is_accepted(headers: &HeaderMap, features: Features) -> bool {
     let accepted = headers.get(ACCEPT_ENCODING).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let is_gzip = |coding: &str| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
         let weight = weight.split_once('=').and_then(|(_, q)| q.trim().parse::<f32>().ok());
         name.trim() == "gzip" && weight.is_some_and(|weight| weight > 0.0)
     };
-    accepted.split(',').any(is_gzip) && features::enabled(features::Gate::APIResponseCompression)
+    accepted.split(',').any(is_gzip) && features.enabled(Gate::APIResponseCompression)
 }
 
 /// Compresses a response that is large enough, piece by piece as it is sent.
@@ -84,7 +85,7 @@ mod tests {
             ("identity", false),
         ] {
             let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(header))]);
-            assert_eq!(is_accepted(&headers), expected, "{header}");
+            assert_eq!(is_accepted(&headers, Features::NEWEST), expected, "{header}");
         }
     }
 }

@@ -7,6 +7,7 @@ use api_machinery::{
     DecodeError, EmptyField, ObjectExt, ObjectMutExt, Schema, Status, StrictError, go_quote, in_document_order,
     parse_json, strict_decoding_message, value_name,
 };
+use features::Features;
 use serde_json::Value;
 
 use crate::endpoints::negotiation::{BodyFormat, body_format};
@@ -31,6 +32,7 @@ pub(crate) fn parse(
     content_type: &str,
     body: &[u8],
     expected: &Expected<'_>,
+    features: Features,
 ) -> Result<(Value, Vec<StrictError>), Status> {
     match body_format(content_type)? {
         BodyFormat::Json => {
@@ -45,7 +47,9 @@ pub(crate) fn parse(
                 .map_err(|e| Status::bad_request(format!("error parsing the body as YAML: {e}")))?;
             Ok((value, repeated.into_iter().collect()))
         }
-        BodyFormat::Protobuf => Ok((protobuf::decode(body, expected.api_version, expected.kind)?, Vec::new())),
+        BodyFormat::Protobuf => {
+            Ok((protobuf::decode(body, expected.api_version, expected.kind, features)?, Vec::new()))
+        }
     }
 }
 
@@ -99,10 +103,10 @@ pub(crate) fn object(
     body: &[u8],
 ) -> Result<Value, Status> {
     let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
-    let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
+    let (mut value, duplicates) = parse(cx.content_type(), body, &expected, cx.features)?;
     cx.recorder.decoded(&value);
     if resource.kind.is_custom() {
-        require_stated_type(&value, &expected, body)?;
+        require_stated_type(&value, &expected, body, cx.features)?;
     }
     check_resource_kind(resource, &mut value)?;
     let mut found = duplicates;
@@ -202,7 +206,7 @@ pub(crate) fn check_repeated_keys(validation: FieldValidation, repeated: Option<
 
 /// Rejects a custom resource that has no `kind`, or whose `apiVersion` differs from the one in the URL. Only built-in kinds may omit these
 /// two fields and get them from the URL.
-fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8]) -> Result<(), Status> {
+fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8], features: Features) -> Result<(), Status> {
     let found = Expected { api_version: value.api_version(), kind: value.kind() };
     if found.kind.is_empty() {
         let shown = String::from_utf8_lossy(body);
@@ -210,7 +214,7 @@ fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8]) -> R
         return Err(unrecognized(expected.kind, &why, body));
     }
     if found.api_version != expected.api_version {
-        return Err(foreign(&found, expected));
+        return Err(foreign(&found, expected, features));
     }
     Ok(())
 }
@@ -222,12 +226,12 @@ pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Res
         return Ok(());
     }
     let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
-    check_kind(value, &expected)
+    check_kind(value, &expected, resource.features)
 }
 
 /// Fills in the object's `apiVersion` and `kind` if they are missing, and checks that they are the `expected` ones, which follow from the
 /// request's URL.
-pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(), Status> {
+pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>, features: Features) -> Result<(), Status> {
     let Some(map) = value.as_object_mut() else {
         let why = misstated(value).unwrap_or_default();
         return Err(unreadable(expected.kind, &why, &[]));
@@ -242,14 +246,14 @@ pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(
     if (found.api_version, found.kind) == (expected.api_version, expected.kind) {
         Ok(())
     } else {
-        Err(foreign(&found, expected))
+        Err(foreign(&found, expected, features))
     }
 }
 
 /// Returns the error for a request body whose kind or API version differs from the one that the URL names.
-fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
-    let target = package(expected);
-    let source = package(found).filter(|source| target.is_some_and(|t| scheme(t) == scheme(source)));
+fn foreign(found: &Expected<'_>, expected: &Expected<'_>, features: Features) -> Status {
+    let target = package(expected, features);
+    let source = package(found, features).filter(|source| target.is_some_and(|t| scheme(t) == scheme(source)));
     let version = found.api_version.rsplit('/').next().unwrap_or_default();
     let why = match (source, target) {
         (None, Some(target)) => format!(
@@ -277,9 +281,9 @@ fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
 }
 
 /// Returns the name of upstream's Go package for a built-in kind, or `None` if no built-in API has the kind in that version.
-fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
+fn package<'a>(stated: &Expected<'a>, features: Features) -> Option<&'a str> {
     let (group, version) = stated.api_version.rsplit_once('/').unwrap_or(("", stated.api_version));
-    Schema::global().kind(group, version, stated.kind)?;
+    Schema::of(features.version()).kind(group, version, stated.kind)?;
     match group {
         "" | "events.k8s.io" => Some("core"),
         _ => group.split('.').next(),
@@ -328,12 +332,12 @@ mod tests {
                 ),
             ),
         ] {
-            let refused = check_kind(&mut object, &POD).err();
+            let refused = check_kind(&mut object, &POD, Features::NEWEST).err();
             assert_eq!(refused.map(|status| status.message).as_deref(), expected);
         }
         let scaler = |api_version| Expected { api_version, kind: "HorizontalPodAutoscaler" };
         let mut object = json!({"apiVersion": "autoscaling/v1"});
-        let refused = check_kind(&mut object, &scaler("autoscaling/v2")).expect_err("a version");
+        let refused = check_kind(&mut object, &scaler("autoscaling/v2"), Features::NEWEST).expect_err("a version");
         assert_eq!(
             refused.message,
             "the API version in the data (autoscaling/v1) does not match the expected API version (autoscaling/v2)"
@@ -343,14 +347,14 @@ mod tests {
     #[test]
     fn error_for_a_request_body_without_a_readable_kind_quotes_the_start_of_the_body() {
         let body = br#"{"apiVersion": 5, "kind": "Job", "metadata": {}}"#;
-        let refused = parse("application/json", body, &POD).expect_err("no version");
+        let refused = parse("application/json", body, &POD, Features::NEWEST).expect_err("no version");
         assert_eq!(
             refused.message,
             "the object provided is unrecognized (must be of type Pod): couldn't get version/kind; json parse error: \
              json: cannot unmarshal number into Go struct field .apiVersion of type string \
              ({\"apiVersion\": 5, \"kind\": \"Job ...)"
         );
-        let refused = parse("application/json", b"[]", &POD).expect_err("a list");
+        let refused = parse("application/json", b"[]", &POD, Features::NEWEST).expect_err("a list");
         assert!(refused.message.ends_with("} (5b5d)"), "{refused}");
     }
 }

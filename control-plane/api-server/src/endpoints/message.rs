@@ -8,6 +8,7 @@ use admission::RequestRecorder;
 use api_machinery::PROTOBUF_MEDIA_TYPE;
 use auth::{PeerCertificates, RequestInfo, UserInfo};
 use bytes::Bytes;
+use features::Features;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, StatusCode};
 use hyper::upgrade::OnUpgrade;
@@ -56,6 +57,8 @@ pub(crate) struct Context {
     pub deadline: Option<Instant>,
     /// The recorder that collects the request's warnings for the user and its annotations for the audit log.
     pub recorder: Arc<RequestRecorder>,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 impl Context {
@@ -79,6 +82,7 @@ impl Context {
             upgrade: Mutex::default(),
             deadline: self.deadline,
             recorder: self.recorder.clone(),
+            features: self.features,
         }
     }
 

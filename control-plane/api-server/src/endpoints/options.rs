@@ -7,6 +7,7 @@
 use admission::DeleteOptions;
 use api_machinery::{FieldError, FieldPath, Status, parse_bool, query_bool};
 use auth::query_pairs;
+use features::{Features, Gate};
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use serde_json::Value;
@@ -273,7 +274,7 @@ pub(crate) fn parse_revision(text: &str) -> Result<u64, Status> {
 /// # Errors
 ///
 /// Returns 400 if the body is not a `DeleteOptions`, and 422 for invalid values.
-pub(crate) fn delete_options(body: Option<&Value>, query: &Query) -> Result<DeleteOptions, Status> {
+pub(crate) fn delete_options(body: Option<&Value>, query: &Query, features: Features) -> Result<DeleteOptions, Status> {
     let mut options = match body {
         Some(body) => delete_options_of(body)?,
         None => DeleteOptions {
@@ -288,7 +289,7 @@ pub(crate) fn delete_options(body: Option<&Value>, query: &Query) -> Result<Dele
     // kubectl sends dryRun in the query and a body besides.
     options.dry_run |= query.dry_run("DeleteOptions")?;
     options.ignores_read_errors =
-        options.ignores_read_errors && features::enabled(features::Gate::AllowUnsafeMalformedObjectDeletion);
+        options.ignores_read_errors && features.enabled(Gate::AllowUnsafeMalformedObjectDeletion);
     check_propagation(&options)?;
     Ok(options)
 }
@@ -359,10 +360,10 @@ mod tests {
     #[test]
     fn delete_options_come_from_the_body_or_the_query() {
         let query = Query::parse("gracePeriodSeconds=3&propagationPolicy=Orphan").expect("query");
-        let from_query = delete_options(None, &query).expect("options");
+        let from_query = delete_options(None, &query, Features::NEWEST).expect("options");
         assert_eq!(from_query.grace_period_seconds, Some(3));
         let body = serde_json::json!({"gracePeriodSeconds": 0, "preconditions": {"uid": "u"}, "dryRun": ["All"]});
-        let from_body = delete_options(Some(&body), &query).expect("options");
+        let from_body = delete_options(Some(&body), &query, Features::NEWEST).expect("options");
         assert_eq!((from_body.grace_period_seconds, from_body.dry_run), (Some(0), true));
         assert_eq!((from_body.uid.as_deref(), from_body.propagation_policy), (Some("u"), None));
     }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use api_machinery::{ListMeta, ObjectExt, ProtobufObject, Status};
 use bytes::Bytes;
+use features::{Features, KubernetesVersion};
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -48,7 +49,7 @@ fn version_of(object: &Value) -> ListMeta {
 /// Renders a cached object as a response.
 pub(crate) fn cached(cx: &Context, resource: &Resource, stored: &CachedObject) -> Result<Response, Status> {
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
-        return protobuf::object(StatusCode::OK, cx.accepted.shape, &stored.protobuf());
+        return protobuf::object(StatusCode::OK, cx.accepted.shape, &stored.protobuf(cx.features));
     }
     object(cx, resource, StatusCode::OK, stored.json().into_owned())
 }
@@ -59,7 +60,7 @@ pub(crate) fn object(cx: &Context, resource: &Resource, status: StatusCode, stor
         return Ok(Response::json(status, [&stored[..], b"\n"].concat()));
     }
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
-        return protobuf::object(status, cx.accepted.shape, &recent_protobuf(&stored));
+        return protobuf::object(status, cx.accepted.shape, &recent_protobuf(&stored, cx.features));
     }
     let shaped = event_object(resource, cx.accepted, &cx.query.include_object, true, &stored)?;
     value(cx, status, &shaped)
@@ -67,12 +68,18 @@ pub(crate) fn object(cx: &Context, resource: &Resource, status: StatusCode, stor
 
 /// Renders any JSON value as a response, in the format that the client accepts.
 pub(crate) fn value(cx: &Context, status: StatusCode, value: &Value) -> Result<Response, Status> {
-    written(status, cx.accepted.format, cx.query.pretty, value)
+    written(status, cx.accepted.format, cx.query.pretty, value, cx.features)
 }
 
-fn written(status: StatusCode, format: Format, is_pretty: bool, value: &Value) -> Result<Response, Status> {
+fn written(
+    status: StatusCode,
+    format: Format,
+    is_pretty: bool,
+    value: &Value,
+    features: Features,
+) -> Result<Response, Status> {
     let Some(serializer) = Serializer::of(format, is_pretty) else {
-        return protobuf::value(status, value);
+        return protobuf::value(status, value, features);
     };
     let body = ResponseBody::Bytes(serializer.document(value)?.into());
     Ok(Response::new(status, serializer.content_type(), body))
@@ -90,9 +97,10 @@ pub(crate) fn status(status: &Status, format: Format, is_pretty: bool) -> Respon
 
 /// Renders a `Status`, given as JSON, as a response in `format`.
 fn rejection(status: StatusCode, format: Format, is_pretty: bool, mut json: Vec<u8>) -> Response {
+    // A Status is the same in all versions.
     if (format != Format::Json || is_pretty)
         && let Ok(value) = codec::decode(&json)
-        && let Ok(response) = written(status, format, is_pretty, &value)
+        && let Ok(response) = written(status, format, is_pretty, &value, Features::NEWEST)
     {
         return response;
     }
@@ -109,8 +117,8 @@ pub(crate) fn untyped(mut object: Value) -> Value {
 }
 
 /// Encodes the object of a watch event as protobuf.
-pub(crate) fn encoded(value: &Value) -> Result<ProtobufObject, Status> {
-    protobuf::encode(value)
+pub(crate) fn encoded(value: &Value, features: Features) -> Result<ProtobufObject, Status> {
+    protobuf::encode(value, features)
 }
 
 /// Renders objects as a list response.
@@ -194,8 +202,8 @@ fn metadata_only(mut object: Value, version: &str) -> Value {
 
 /// Adds the resourceVersion of `written`, the object that was written or deleted, to the success `status`. A client can then wait until its
 /// own cache has reached that version. Before Kubernetes 1.37, the status is returned unchanged.
-pub(crate) fn with_version_of(written: &[u8], mut status: Value) -> Value {
-    if api_machinery::versions::since(features::KubernetesVersion::V1_37)
+pub(crate) fn with_version_of(written: &[u8], mut status: Value, features: Features) -> Value {
+    if features.since(KubernetesVersion::V1_37)
         && let Some(version) = api_machinery::scan::metadata_text(written, "resourceVersion")
     {
         status["metadata"]["resourceVersion"] = version.into_owned().into();

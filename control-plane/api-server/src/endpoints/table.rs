@@ -23,7 +23,7 @@ pub(crate) enum Columns {
 
 impl Columns {
     pub fn of(resource: &Resource) -> Self {
-        let built_in = columns_of(&resource.kind);
+        let built_in = columns_of(&resource.kind, resource.features);
         match &resource.types {
             Types::BuiltIn(..) => Self::BuiltIn(built_in),
             Types::Custom(version) => Self::Custom(built_in, version.clone()),

@@ -49,6 +49,7 @@ pub(crate) fn attributes(
         deadline: cx.deadline,
         recorder: cx.recorder.clone(),
         reinvocation: Default::default(),
+        features: cx.features,
     }
 }
 

@@ -7,6 +7,7 @@ use api_machinery::{Kind, Status};
 use auth::{RequestInfo, UserInfo};
 use bytes::Bytes;
 use dyn_async::dyn_async;
+use features::Features;
 use futures::stream::BoxStream;
 use http::{HeaderMap, Method};
 use serde_json::Value;
@@ -25,6 +26,7 @@ pub struct VirtualRequest<'a> {
     /// The request body, after it was checked against its type and its defaults were applied.
     pub object: Value,
     pub dry_run: bool,
+    pub features: Features,
 }
 
 /// Handles creates of a kind that is not stored.
@@ -50,6 +52,7 @@ pub struct ExtensionRequest<'a> {
     pub rest: &'a str,
     pub headers: &'a HeaderMap,
     pub body: Bytes,
+    pub features: Features,
 }
 
 /// Describes the write of one object to an API server extension, just before the write's transaction is committed.

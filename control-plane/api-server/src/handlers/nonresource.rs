@@ -121,6 +121,7 @@ pub(super) async fn call_extension(
         rest,
         headers: &cx.headers,
         body: body.read().await?,
+        features: cx.features,
     });
     if !cx.info.is_resource {
         let response = flow_control::release_while(call).await?;
@@ -170,7 +171,7 @@ fn index(core: &Core) -> Response {
 /// Serves `/version` with the fields of KEP-4330. Unlike upstream, it always reports the cluster's Kubernetes version, even if the binary
 /// supports a newer one. Clients such as Helm choose APIs by `minor` and `gitVersion`, so an upgrade of Xebec must not change them.
 fn version(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> {
-    let minor = features::current().version().minor();
+    let minor = core.settings.features.version().minor();
     let body = json!({
         "major": "1",
         "minor": minor.to_string(),
@@ -178,7 +179,7 @@ fn version(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> 
         "emulationMinor": minor.to_string(),
         "minCompatibilityMajor": "1",
         "minCompatibilityMinor": (minor - 1).to_string(),
-        "gitVersion": core.settings.version,
+        "gitVersion": core.settings.features.version().git_version(),
         "gitCommit": core.settings.commit,
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",

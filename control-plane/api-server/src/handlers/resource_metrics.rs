@@ -51,14 +51,14 @@ pub(crate) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Resul
         let [item] = &items[..] else {
             return Err(not_measured(cx, resource));
         };
-        let table = table::of_unstored(cx, columns_of(&resource.kind), &items)?;
+        let table = table::of_unstored(cx, columns_of(&resource.kind, cx.features), &items)?;
         let mut object = json!({"kind": resource.kind.kind, "apiVersion": resource.api_version});
         for (field, value) in item.as_object().into_iter().flatten() {
             object[field] = value.clone();
         }
         return render::value(cx, StatusCode::OK, &table.unwrap_or(object));
     }
-    if let Some(table) = table::of_unstored(cx, columns_of(&resource.kind), &items)? {
+    if let Some(table) = table::of_unstored(cx, columns_of(&resource.kind, cx.features), &items)? {
         return render::value(cx, StatusCode::OK, &table);
     }
     let list = json!({

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use features::Features;
 use flow_control::InflightLimits;
 use parking_lot::RwLock;
 
@@ -21,10 +22,10 @@ pub struct Settings {
     pub service_cidr: (IpAddr, u8),
     /// The Service CIDR of the secondary IP family, and the range of node ports. Both may change while the server runs.
     pub service_ranges: SharedServiceRanges,
-    /// The value of the `gitVersion` field in the response of `/version`.
-    pub version: String,
     /// The value of the `gitCommit` field in the response of `/version`.
     pub commit: String,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 /// A shared handle to the [`ServiceRanges`]. The code that started the server uses it to replace them at runtime.

@@ -94,5 +94,5 @@ mod tests;
 fn created(cx: &Context, pod: &[u8]) -> Result<Response, Status> {
     let status =
         serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    render::value(cx, http::StatusCode::CREATED, &render::with_version_of(pod, status))
+    render::value(cx, http::StatusCode::CREATED, &render::with_version_of(pod, status, cx.features))
 }

@@ -21,8 +21,8 @@ impl VirtualResource for TokenRequests {
     }
 
     async fn create(&self, mut request: VirtualRequest<'_>) -> Result<Value, Status> {
-        if let Some(id) = Schema::global().kind("authentication.k8s.io", "v1", "TokenRequest") {
-            DisabledFields::new(id, features::current()).drop_from(&mut request.object, None);
+        if let Some(id) = Schema::of(request.features.version()).kind("authentication.k8s.io", "v1", "TokenRequest") {
+            DisabledFields::new(id, request.features).drop_from(&mut request.object, None);
         }
         let (namespace, name) = (request.namespace, request.name);
         let created = self.0.create(namespace, name, request.object, Timestamp::now());

@@ -5,6 +5,7 @@
 
 use admission::Operation;
 use api_machinery::{Form, ObjectMutExt, Schema, Status, StrictError, apply_defaults, columns_of, decode};
+use features::Features;
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -50,6 +51,7 @@ pub(crate) async fn create(
         name: &cx.info.name,
         object: attributes.object.take().unwrap_or_default(),
         dry_run,
+        features: cx.features,
     };
     let mut response: Value = handler.create(request).await?;
     response.set(&["apiVersion"], api_version);
@@ -64,9 +66,9 @@ pub(crate) async fn create(
 /// Returns 400 or 415 if the body is not such an object, and with `fieldValidation=Strict` also if it has unknown fields.
 pub(crate) fn body_of(cx: &Context, expected: &Expected<'_>, body: &[u8]) -> Result<Value, Status> {
     let validation = cx.query.field_validation("CreateOptions")?;
-    let (mut object, mut found) = decoding::parse(cx.content_type(), body, expected)?;
-    decoding::check_kind(&mut object, expected)?;
-    found.extend(typed(expected, &mut object)?);
+    let (mut object, mut found) = decoding::parse(cx.content_type(), body, expected, cx.features)?;
+    decoding::check_kind(&mut object, expected, cx.features)?;
+    found.extend(typed(expected, &mut object, cx.features)?);
     decoding::report(cx, validation, &found, expected)?;
     Ok(object)
 }
@@ -77,13 +79,18 @@ pub(crate) fn body_of(cx: &Context, expected: &Expected<'_>, body: &[u8]) -> Res
 /// # Errors
 ///
 /// Returns 400 for a value that does not fit its type.
-pub(crate) fn typed(expected: &Expected<'_>, object: &mut Value) -> Result<Vec<StrictError>, Status> {
+pub(crate) fn typed(
+    expected: &Expected<'_>,
+    object: &mut Value,
+    features: Features,
+) -> Result<Vec<StrictError>, Status> {
     let (group, version) = expected.api_version.rsplit_once('/').unwrap_or(("", expected.api_version));
-    let Some(id) = Schema::global().kind(group, version, expected.kind) else {
+    let schema = Schema::of(features.version());
+    let Some(id) = schema.kind(group, version, expected.kind) else {
         return Ok(Vec::new());
     };
-    let found = decode(Schema::global(), id, object, Form::Complete).map_err(|e| Status::bad_request(e.to_string()))?;
-    apply_defaults(Schema::global(), id, object);
+    let found = decode(schema, id, object, Form::Complete).map_err(|e| Status::bad_request(e.to_string()))?;
+    apply_defaults(schema, id, object);
     Ok(found)
 }
 
@@ -111,7 +118,7 @@ fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<
             "conditions": [condition],
         })
     };
-    let columns = columns_of(&resource.kind);
+    let columns = columns_of(&resource.kind, cx.features);
     const NAMES: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
     if cx.info.name.is_empty() {
         let items: Vec<Value> = NAMES.iter().map(|n| item(n)).collect();

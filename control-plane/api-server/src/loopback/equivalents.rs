@@ -66,12 +66,13 @@ impl ObjectInterfaces for Loopback {
         let internal = |status: Status| Status::internal_error(status.message);
         let api_version = form.kind.api_version();
         let expected = Expected { api_version: &api_version, kind: &form.kind.kind };
-        decoding::check_kind(object, &expected).map_err(internal)?;
+        let features = self.core()?.settings.features;
+        decoding::check_kind(object, &expected, features).map_err(internal)?;
         let resource = resource(self.core()?, form)?;
         if resource.kind.kind == form.kind.kind {
             decoding::complete_or(&resource, object, |error| Status::internal_error(error))
         } else {
-            virtual_resources::typed(&expected, object).map_err(internal)
+            virtual_resources::typed(&expected, object, features).map_err(internal)
         }
     }
 

@@ -93,7 +93,7 @@ impl Host for ExtensionHost {
                 record.set_impersonated_user(caller.user);
             }
             let response = Response::new(StatusCode::OK, JSON, ResponseBody::default());
-            record.conclude(&mut Ok(response), false);
+            record.conclude(&mut Ok(response), false, self.core.settings.features);
         }
     }
 

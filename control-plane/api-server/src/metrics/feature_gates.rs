@@ -4,13 +4,13 @@
 //! Upstream: `staging/src/k8s.io/component-base/metrics/prometheus/feature`.
 
 use component_metrics::{Kind, Page};
-use features::{Gate, Stage, Verdict};
+use features::{Features, Gate, Stage, Verdict};
 
-pub(crate) fn write(page: &mut Page) {
-    let (metric, current) = ("kubernetes_feature_enabled", features::current());
+pub(crate) fn write(features: Features, page: &mut Page) {
+    let metric = "kubernetes_feature_enabled";
     page.family(metric, Kind::Gauge, "Whether a feature of Kubernetes works");
     for gate in Gate::ALL.iter().copied() {
-        let (spec, verdict) = (gate.spec(current.version()), gate.verdict());
+        let (spec, verdict) = (gate.spec(features.version()), gate.verdict());
         let Some(spec) = spec.filter(|_| verdict != Verdict::Internal) else {
             continue;
         };
@@ -20,7 +20,7 @@ pub(crate) fn write(page: &mut Page) {
             Stage::Stable => "",
             Stage::Deprecated => "DEPRECATED",
         };
-        let works = current.enabled(gate) && verdict != Verdict::Lacks;
+        let works = features.enabled(gate) && verdict != Verdict::Lacks;
         let labels = [("name", gate.name()), ("stage", stage)];
         page.series(metric, &labels, works.into(), None);
     }

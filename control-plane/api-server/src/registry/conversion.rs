@@ -12,7 +12,8 @@ mod webhook;
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, ObjectMutExt, Status};
+use api_machinery::{ObjectExt, ObjectMutExt, Schema, Status};
+use features::Features;
 use serde_json::Value;
 use structural::{Crd, Version};
 
@@ -21,7 +22,7 @@ pub(crate) use webhook::Converter;
 /// The conversion between a served version and the stored one. Objects are changed in place, `apiVersion` included.
 #[derive(Clone)]
 pub(crate) enum Conversion {
-    BuiltIn(&'static ConversionFuncs),
+    BuiltIn(&'static ConversionFuncs, &'static Schema),
     Custom { served: Arc<Version>, stored: Arc<Version> },
 }
 
@@ -53,21 +54,21 @@ impl CustomVersions {
 
 /// The functions that convert a built-in kind to and from its storage version.
 pub(crate) struct ConversionFuncs {
-    pub to_stored: fn(&mut Value),
+    pub to_stored: fn(&mut Value, &Schema),
     pub from_stored: fn(&mut Value),
 }
 
 impl Conversion {
     pub fn to_stored(&self, object: &mut Value) {
         match self {
-            Self::BuiltIn(funcs) => (funcs.to_stored)(object),
+            Self::BuiltIn(funcs, schema) => (funcs.to_stored)(object, schema),
             Self::Custom { stored, .. } => convert_to(stored, object),
         }
     }
 
     pub fn to_served(&self, object: &mut Value) {
         match self {
-            Self::BuiltIn(funcs) => (funcs.from_stored)(object),
+            Self::BuiltIn(funcs, _) => (funcs.from_stored)(object),
             Self::Custom { served, .. } => {
                 object.set(&["apiVersion"], &*served.api_version);
                 served.schema.fit(object);
@@ -90,17 +91,17 @@ static TABLE: &[Row] =
     &[("autoscaling", "v1", "HorizontalPodAutoscaler", autoscaling::V1), ("events.k8s.io", "v1", "Event", events::V1)];
 
 /// Returns the conversion of a served version, or `None` if it is the storage version.
-pub(crate) fn conversion_for(group: &str, version: &str, kind: &str) -> Option<Conversion> {
+pub(crate) fn conversion_for(group: &str, version: &str, kind: &str, features: Features) -> Option<Conversion> {
     TABLE
         .iter()
         .find(|(g, v, k, _)| *g == group && *v == version && *k == kind)
-        .map(|(.., funcs)| Conversion::BuiltIn(funcs))
+        .map(|(.., funcs)| Conversion::BuiltIn(funcs, Schema::of(features.version())))
 }
 
 /// Converts an object of a built-in kind from any served version to its storage version, in place.
-pub fn to_storage_version(object: &mut Value) {
+pub fn to_storage_version(object: &mut Value, features: Features) {
     let (group, version) = object.api_version().split_once('/').unwrap_or_default();
-    if let Some(conversion) = conversion_for(group, version, object.kind()) {
+    if let Some(conversion) = conversion_for(group, version, object.kind(), features) {
         conversion.to_stored(object);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields/internal/versionconverter.go`.
 
-use api_machinery::{ObjectExt, ObjectMutExt, OtherVersion, Schema, Status, TypeId, Versions, same};
+use api_machinery::{BuiltInType, ObjectExt, ObjectMutExt, OtherVersion, Schema, Status, Versions, same};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -123,21 +123,21 @@ impl<'a> Versions<CustomType<'a>> for ManagerVersions<'a> {
     }
 }
 
-impl Versions<TypeId> for ManagerVersions<'_> {
-    fn find(&self, api_version: &str) -> OtherVersion<TypeId> {
+impl Versions<BuiltInType> for ManagerVersions<'_> {
+    fn find(&self, api_version: &str) -> OtherVersion<BuiltInType> {
         let kind = &self.resource.kind;
         let (group, version) = group_version(api_version);
         let is_stored = *group == *kind.storage_group && *version == *kind.storage_version;
-        let converts = is_stored || conversion_for(group, version, &kind.kind).is_some();
-        let id = Schema::global().kind(group, version, &kind.kind);
+        let converts = is_stored || conversion_for(group, version, &kind.kind, self.resource.features).is_some();
+        let built_in = BuiltInType::of(Schema::of(self.resource.features.version()), group, version, &kind.kind);
         // Versions that Kubernetes has removed, such as `apps/v1beta2`, named their fields as the present ones do.
-        id.filter(|_| converts).map_or(OtherVersion::Same, OtherVersion::Converted)
+        built_in.filter(|_| converts).map_or(OtherVersion::Same, OtherVersion::Converted)
     }
 
     fn convert(&self, object: &Value, from: &str, to: &str) -> Result<Value, String> {
         let conversion = |api_version| {
             let (group, version) = group_version(api_version);
-            conversion_for(group, version, &self.resource.kind.kind)
+            conversion_for(group, version, &self.resource.kind.kind, self.resource.features)
         };
         let mut object = object.clone();
         if let Some(conversion) = conversion(from) {

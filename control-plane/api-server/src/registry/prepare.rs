@@ -77,7 +77,7 @@ pub(crate) fn create(resource: &Resource, object: &mut Value, uid: String) -> Re
     check_size(resource, object, None)?;
     resource.strategy().validate_create(object, &mut errors);
     let group = &resource.kind.group;
-    errors.extend(validation::reserved_name_error(group, object.name()));
+    errors.extend(validation::reserved_name_error(group, object.name(), resource.features));
     invalid(resource, object, errors)?;
     let mut warnings = resource.strategy().warnings(object, None);
     warnings.extend(validation::reserved_name_warning(group, object.name()));
@@ -107,7 +107,7 @@ pub(crate) fn update(
     check_size(resource, object, Some(old))?;
     let checks = || validation::metadata_checks(&resource.kind.plural);
     let mut errors = metadata_errors(resource, object, old, checks);
-    warnings.extend(resource.strategy().ratchet_update(object, old, &mut errors));
+    warnings.extend(resource.strategy().ratchet_update(object, old, resource.features, &mut errors));
     invalid(resource, object, errors)?;
     warnings.extend(resource.strategy().warnings(object, Some(old)));
     let group = &resource.kind.group;
@@ -135,7 +135,7 @@ pub(crate) fn update_status(
     keep_system_fields(object, old);
     // The kind's own rules look at metadata once here.
     let mut errors = metadata_errors(resource, object, old, || 3);
-    warnings.extend(rules.ratchet_status_update(object, old, &mut errors));
+    warnings.extend(rules.ratchet_status_update(object, old, resource.features, &mut errors));
     invalid(resource, object, errors)?;
     warnings.extend(rules.status_warnings(object));
     Ok(())
@@ -156,11 +156,11 @@ pub(crate) fn update_part(
     *object = part.of(object, old, &mut errors);
     copy_field(object, old, &["metadata", "generation"]);
     resource.disabled_fields.drop_from(object, Some(old));
-    part.strategy.prepare(object, old, Timestamp::now());
+    part.strategy.prepare(object, old, Timestamp::now(), resource.features);
     count_change(resource, object, old);
     keep_system_fields(object, old);
     errors.extend(validate_meta_update(object, old).iter().cloned());
-    part.strategy.validate(object, old, &mut errors);
+    part.strategy.validate(object, old, resource.features, &mut errors);
     invalid(resource, object, errors)
 }
 

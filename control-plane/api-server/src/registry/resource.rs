@@ -5,8 +5,9 @@
 use std::sync::Arc;
 
 use api_machinery::versions::{DisabledFields, StaleFields};
-use api_machinery::{EmptyField, Kind, Schema, Status, TypeId, forget_empty_lists};
+use api_machinery::{BuiltInType, EmptyField, Kind, Schema, Status, TypeId, forget_empty_lists};
 use bytes::Bytes;
+use features::Features;
 use serde_json::Value;
 use validation::{RestStrategy, StrategyOptions, strategy_for, strategy_options_for};
 
@@ -45,15 +46,17 @@ pub(crate) struct Resource {
     pub crd_state: Option<Arc<CrdState>>,
     /// All versions of the CRD, if this is a custom resource.
     pub versions: Option<Arc<CustomVersions>>,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 impl Resource {
     /// Creates the resource for one version of a built-in kind.
-    pub fn built_in(kind: &Arc<Kind>, version: &str, caches: &Caches) -> Self {
+    pub fn built_in(kind: &Arc<Kind>, version: &str, caches: &Caches, features: Features) -> Self {
         let cache = kind.storage_list_prefix(None).and_then(|prefix| caches.by_prefix(&prefix));
-        let features = features::current();
+
         let schema = Schema::of(features.version());
-        let id = schema.kind(&kind.group, version, &kind.kind);
+        let served_type = BuiltInType::of(schema, &kind.group, version, &kind.kind);
         let stored_type = schema.kind(&kind.storage_group, &kind.storage_version, &kind.kind);
         let disabled_fields = stored_type.map(|id| DisabledFields::new(id, features));
         let stale_fields = stored_type.map(|id| StaleFields::new(id, features.version()));
@@ -61,16 +64,17 @@ impl Resource {
             kind: kind.clone(),
             version: version.to_owned(),
             api_version: kind.api_version(version),
-            conversion: conversion_for(&kind.group, version, &kind.kind),
+            conversion: conversion_for(&kind.group, version, &kind.kind, features),
             cache,
             view: None,
             strategy_options: strategy_options_for(&kind.group, &kind.plural),
-            types: Types::built_in(id, strategy_for(&kind.group, &kind.kind)),
+            types: Types::built_in(served_type, strategy_for(&kind.group, &kind.kind, features)),
             stored_type,
             disabled_fields: disabled_fields.unwrap_or_default(),
             stale_fields: stale_fields.unwrap_or_default(),
             crd_state: None,
             versions: None,
+            features,
         }
     }
 
@@ -82,7 +86,7 @@ impl Resource {
     /// Returns the value that upstream's Go encoder writes for the top-level `field` when it is unset, such as `{}` for some kinds'
     /// `status`. Returns `None` if the encoder omits the field.
     pub fn unset(&self, field: &str) -> Option<Value> {
-        Schema::global().unset(self.stored_type?, field)
+        Schema::of(self.features.version()).unset(self.stored_type?, field)
     }
 
     /// Removes empty lists from a validated object, and also the fields listed in `empty`, which the client sent with an empty value.
@@ -90,7 +94,7 @@ impl Resource {
     pub fn forget_empty(&self, object: &mut Value, empty: &[EmptyField]) {
         empty.iter().for_each(|field| field.take_out(object));
         if let Some(id) = self.stored_type {
-            forget_empty_lists(Schema::global(), id, object);
+            forget_empty_lists(Schema::of(self.features.version()), id, object);
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use api_machinery::{KindTable, Status};
 use arc_swap::ArcSwap;
+use features::Features;
 use foldhash::{HashMap, HashMapExt};
 use tokio::sync::watch;
 
@@ -37,8 +38,8 @@ pub(crate) struct RegistrySnapshot {
 impl RegistrySnapshot {
     /// Builds a snapshot of the resources, each in all its versions. If two kinds of a group have the same name or plural, only the first
     /// is included.
-    pub fn new(resources: impl IntoIterator<Item = Arc<Resource>>, crds: Crds) -> Self {
-        let mut table = KindTable::default();
+    pub fn new(resources: impl IntoIterator<Item = Arc<Resource>>, crds: Crds, features: Features) -> Self {
+        let mut table = KindTable::empty(features);
         let mut by_group: HashMap<String, HashMap<String, ByPlural>> = HashMap::new();
         for resource in resources {
             let kind = &resource.kind;
@@ -164,7 +165,7 @@ impl Registry {
 pub(crate) fn built_in(kinds: &KindTable, caches: &Caches) -> Vec<Arc<Resource>> {
     let all = kinds.iter().flat_map(|kind| {
         let versions = kind.versions.iter();
-        versions.map(|version| Arc::new(Resource::built_in(kind, version, caches)))
+        versions.map(|version| Arc::new(Resource::built_in(kind, version, caches, kinds.features())))
     });
     all.collect()
 }

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use api_machinery::{
-    ApplyError, DecodeError, EmptyField, FieldManager, FieldSet, Form, ObjectType, Schema, StrategicMergeError,
+    ApplyError, BuiltInType, DecodeError, EmptyField, FieldManager, FieldSet, Form, ObjectType, StrategicMergeError,
     StrictError, TypeId, Versions, apply, apply_defaults, decode_reporting_empty, managed_fields_after_create,
     managed_fields_after_update, merge_configuration, strategic_merge, update_managed_fields,
 };
@@ -24,7 +24,7 @@ pub(crate) use schema_node::CustomType;
 #[derive(Clone)]
 pub(crate) enum Types {
     /// A built-in kind, with its type in the schema table and its REST strategy. If the type is `None`, every object is accepted.
-    BuiltIn(Option<TypeId>, &'static dyn RestStrategy),
+    BuiltIn(Option<BuiltInType>, Arc<dyn RestStrategy>),
     Custom(Arc<Version>),
 }
 
@@ -41,14 +41,14 @@ pub(crate) struct ManagerOptions<'a> {
 }
 
 impl Types {
-    pub fn built_in(id: Option<TypeId>, rules: &'static dyn RestStrategy) -> Self {
-        Self::BuiltIn(id, rules)
+    pub fn built_in(built_in: Option<BuiltInType>, rules: Arc<dyn RestStrategy>) -> Self {
+        Self::BuiltIn(built_in, rules)
     }
 
     /// Returns the kind-specific REST strategy.
     pub fn strategy(&self) -> &dyn RestStrategy {
         match self {
-            Self::BuiltIn(_, rules) => *rules,
+            Self::BuiltIn(_, rules) => &**rules,
             Self::Custom(version) => &**version,
         }
     }
@@ -56,7 +56,7 @@ impl Types {
     /// Returns the schema type id of a built-in kind, or `None` for a custom resource.
     pub fn id(&self) -> Option<TypeId> {
         match self {
-            Self::BuiltIn(id, _) => *id,
+            Self::BuiltIn(built_in, _) => built_in.map(|known| known.id),
             Self::Custom(_) => None,
         }
     }
@@ -91,8 +91,7 @@ impl Types {
     pub fn complete(&self, object: &mut Value, empty: &mut Vec<EmptyField>) -> Result<Vec<StrictError>, DecodeError> {
         match self {
             Self::BuiltIn(None, _) => Ok(Vec::new()),
-            Self::BuiltIn(Some(id), _) => {
-                let schema = Schema::global();
+            Self::BuiltIn(Some(BuiltInType { schema, id }), _) => {
                 let unknown = decode_reporting_empty(schema, *id, object, Form::Complete, empty)?;
                 apply_defaults(schema, *id, object);
                 Ok(unknown)
@@ -103,10 +102,10 @@ impl Types {
 
     /// Applies a strategic merge patch to an object. Returns `None` if the type does not define how its lists merge.
     pub fn strategic_merge(&self, object: &Value, patch: &Value) -> Option<Result<Value, StrategicMergeError>> {
-        let Self::BuiltIn(Some(id), _) = self else {
+        let Self::BuiltIn(Some(BuiltInType { schema, id }), _) = self else {
             return None;
         };
-        let merged = strategic_merge(Schema::global(), *id, object.clone(), patch.clone());
+        let merged = strategic_merge(schema, *id, object.clone(), patch.clone());
         Some(merged)
     }
 
@@ -124,7 +123,7 @@ impl Types {
     ) -> Option<Result<Value, ApplyError>> {
         match self {
             Self::BuiltIn(None, _) => None,
-            Self::BuiltIn(Some(id), _) => Some(apply(&typed(author, *id), live, config, force)),
+            Self::BuiltIn(Some(built_in), _) => Some(apply(&typed(author, *built_in), live, config, force)),
             Self::Custom(version) => {
                 let writer = typed(author, CustomType(&version.schema));
                 Some(apply(&writer, live, config, force))
@@ -136,7 +135,7 @@ impl Types {
     pub fn merge(&self, object: &Value, config: &Value) -> Option<Result<Value, String>> {
         match self {
             Self::BuiltIn(None, _) => None,
-            Self::BuiltIn(Some(id), _) => Some(merge_configuration(*id, object, config)),
+            Self::BuiltIn(Some(built_in), _) => Some(merge_configuration(*built_in, object, config)),
             Self::Custom(version) => {
                 let object_type = CustomType(&version.schema);
                 Some(merge_configuration(object_type, object, config))
@@ -148,7 +147,7 @@ impl Types {
     pub fn track(&self, author: &ManagerOptions<'_>, live: Option<&Value>, new: Value) -> Value {
         match self {
             Self::BuiltIn(None, _) => new,
-            Self::BuiltIn(Some(id), _) => update_managed_fields(&typed(author, *id), live, new),
+            Self::BuiltIn(Some(built_in), _) => update_managed_fields(&typed(author, *built_in), live, new),
             Self::Custom(version) => {
                 let writer = typed(author, CustomType(&version.schema));
                 update_managed_fields(&writer, live, new)
@@ -160,7 +159,7 @@ impl Types {
     /// [`Self::track`] must compute them.
     pub fn track_created(&self, author: &ManagerOptions<'_>, new: &Value) -> Option<Vec<u8>> {
         match self {
-            Self::BuiltIn(id, _) => managed_fields_after_create(&typed(author, (*id)?), new),
+            Self::BuiltIn(built_in, _) => managed_fields_after_create(&typed(author, (*built_in)?), new),
             Self::Custom(version) => managed_fields_after_create(&typed(author, CustomType(&version.schema)), new),
         }
     }
@@ -176,7 +175,7 @@ impl Types {
         new: &Value,
     ) -> Option<Cow<'l, [u8]>> {
         match self {
-            Self::BuiltIn(id, _) => managed_fields_after_update(&typed(author, (*id)?), list, live, new),
+            Self::BuiltIn(built_in, _) => managed_fields_after_update(&typed(author, (*built_in)?), list, live, new),
             Self::Custom(version) => {
                 let writer = typed(author, CustomType(&version.schema));
                 managed_fields_after_update(&writer, list, live, new)

@@ -10,6 +10,7 @@ use admission::{Admission, ObjectInterfaces};
 use api_client::{Backend, ObjectReader};
 use auth::{Authenticator, Authorizer, Impersonation};
 use dialer::Dialer;
+use features::Features;
 use health::Health;
 
 use crate::audit::AuditConfig;
@@ -24,6 +25,8 @@ pub struct Inside {
     pub interfaces: Arc<dyn ObjectInterfaces>,
     /// The dialer through which the API server connects to webhooks.
     pub dialer: Arc<Dialer>,
+    /// The Kubernetes version and feature gates of the cluster.
+    pub features: Features,
 }
 
 /// The API server's security components: authentication, authorization and admission. It also holds the handlers of the kinds that are not

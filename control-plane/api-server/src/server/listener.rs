@@ -213,7 +213,7 @@ async fn respond(
     let is_head = request.method() == http::Method::HEAD;
     let (parts, body) = request.into_parts();
     let is_held_back = parts.headers.contains_key(http::header::EXPECT);
-    let accepts_gzip = compression::is_accepted(&parts.headers);
+    let accepts_gzip = compression::is_accepted(&parts.headers, core.settings.features);
     let request = Request {
         method: parts.method,
         path: parts.uri.path().to_owned(),

@@ -98,10 +98,11 @@ impl SecurityParts {
         let tokens = ServiceAccountTokens::new(self.token_config(), self.keys, reader.clone());
         tokens.track_legacy_tokens(Client::new(inside.backend, User::api_server()));
         let options = self.config.options;
-        let authorization = Authorization::new(reader.clone()).with_configuration(options.authorization);
+        let authorization =
+            Authorization::new(reader.clone(), inside.features).with_configuration(options.authorization);
         let authentication = Authentication::new(self.trust, tokens.clone(), reader.clone(), options.authentication);
         let context = AdmissionContext {
-            webhook_servers: Arc::new(WebhookServers::new(inside.dialer)),
+            webhook_servers: Arc::new(WebhookServers::new(inside.dialer, inside.features)),
             interfaces: inside.interfaces,
             reader,
             authorization: authorization.clone(),

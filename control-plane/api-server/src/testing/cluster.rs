@@ -10,6 +10,7 @@ use std::sync::Arc;
 use api_client::{Call, Client, User, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
+use features::Features;
 use pki::{Pki, PkiConfig};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -88,8 +89,8 @@ impl Cluster {
                 advertise_address: "127.0.0.1:6443".parse().expect("address"),
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
                 service_ranges: Default::default(),
-                version: "v1.36.0".into(),
                 commit: "test".into(),
+                features: Features::NEWEST,
             },
             extensions: Vec::new(),
             health: Default::default(),

@@ -3,16 +3,11 @@
 
 use api_client::Verb;
 use api_server::{MemoryStore, Op, Store, Txn};
-use features::{Features, KubernetesVersion};
+use features::KubernetesVersion;
 use serde_json::{Value, json};
 
-use crate::server::{Server, start_over};
+use crate::server::start_at;
 use crate::{MAPS, map};
-
-async fn start_at(version: KubernetesVersion, store: &MemoryStore) -> Server {
-    features::set(Features::of(version));
-    start_over(store.clone(), |_| Vec::new()).await
-}
 
 #[tokio::test]
 async fn unsafe_delete_is_allowed_only_for_an_unreadable_object() {

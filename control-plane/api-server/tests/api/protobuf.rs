@@ -30,7 +30,7 @@ impl Response {
 }
 
 fn object(bytes: &[u8]) -> Value {
-    decode_protobuf(Schema::global(), bytes, ("v1", "")).expect("protobuf")
+    decode_protobuf(Schema::newest(), bytes, ("v1", "")).expect("protobuf")
 }
 
 async fn send(server: &Server, head: &str, body: &[u8]) -> TcpStream {
@@ -48,7 +48,7 @@ async fn ask(server: &Server, method: Method, path: &str, accept: &str, body: &V
     let body = match body {
         Value::Null => Vec::new(),
         body => {
-            let encoded = ProtobufObject::encode(body.to_string().as_bytes());
+            let encoded = ProtobufObject::encode(Schema::newest(), body.to_string().as_bytes());
             encoded.expect("an object").bytes().to_vec()
         }
     };

@@ -1,14 +1,14 @@
 //! Tests the guarantees of every response: the same content in every format and size, errors that reach the client, and a panic in one
 //! request that affects no other.
 
-use features::{Features, KubernetesVersion};
+use features::KubernetesVersion;
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 use std::io::Read;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::server::{Server, start};
+use super::server::{Server, start, start_at};
 use super::{MAPS, map};
 
 /// Gets `path` and returns the response's head and body. Uses HTTP/1.0, so that the body is not chunked.
@@ -179,8 +179,7 @@ async fn json_is_indented_for_curl_wget_browsers_and_pretty_true_and_compact_oth
 /// `a` are both marked as the default, and are created in that order.
 async fn storage_class_names(version: KubernetesVersion) -> Vec<Value> {
     const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
-    features::set(Features::of(version));
-    let server = start().await;
+    let server = start_at(version, &Default::default()).await;
     for (name, is_default) in [("b", "true"), ("a", "true"), ("c", "false")] {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
         let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",

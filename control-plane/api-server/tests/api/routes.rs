@@ -2,6 +2,7 @@
 
 use api_client::Verb;
 use api_machinery::{Kind, KindTable};
+use features::Features;
 
 use crate::server::start;
 
@@ -39,7 +40,7 @@ async fn each_kind_is_served_at_its_correct_url_paths_and_at_no_others() {
         refused.map_or((200, String::new()), |status| (status.code, status.message))
     };
     let mut kinds = 0;
-    for kind in KindTable::builtin().iter() {
+    for kind in KindTable::of(Features::NEWEST).iter() {
         for version in &kind.versions {
             let root = root(kind, version);
             for path in wrong_paths(kind, &root) {

@@ -10,6 +10,7 @@ use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
 use auth::{Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo};
 use bytes::Bytes;
 use dyn_async::dyn_async;
+use features::{Features, KubernetesVersion};
 use http::HeaderMap;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -56,6 +57,15 @@ type Plugins = fn(Arc<dyn ObjectReader>) -> Vec<Arc<dyn Admission>>;
 
 /// Starts a server over `store`, which several servers may share.
 pub async fn start_over(store: MemoryStore, admission: Plugins) -> Server {
+    start_with(Features::NEWEST, store, admission).await
+}
+
+/// Starts a server of the Kubernetes `version` over `store`.
+pub async fn start_at(version: KubernetesVersion, store: &MemoryStore) -> Server {
+    start_with(Features::of(version), store.clone(), |_| Vec::new()).await
+}
+
+async fn start_with(features: Features, store: MemoryStore, admission: Plugins) -> Server {
     let config = Config {
         listen: Some(SocketAddr::from(([127, 0, 0, 1], 0))),
         tls: None,
@@ -68,8 +78,8 @@ pub async fn start_over(store: MemoryStore, admission: Plugins) -> Server {
             advertise_address: SocketAddr::from(([192, 0, 2, 1], 6443)),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
             service_ranges: Default::default(),
-            version: "v1.36.0+test".into(),
             commit: String::new(),
+            features,
         },
         extensions: Vec::new(),
         health: Default::default(),

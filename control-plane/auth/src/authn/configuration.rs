@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 
 use config_files::{APISERVER_CONFIG, ConfigError, decode, decode_kind, each, parse, require};
+use features::Features;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -54,9 +55,14 @@ pub struct AuthenticationConfiguration {
 
 impl AuthenticationConfiguration {
     /// Parses the text of a configuration file. Issuers that are also in `previous` keep their fetched keys.
-    pub fn parse(text: &str, flags: &AuthenticationFlags, previous: Option<&Self>) -> Result<Self, ConfigError> {
+    pub fn parse(
+        text: &str,
+        flags: &AuthenticationFlags,
+        previous: Option<&Self>,
+        features: Features,
+    ) -> Result<Self, ConfigError> {
         let document: Document = decode_kind(parse(text)?, "AuthenticationConfiguration", &APISERVER_CONFIG)?;
-        let mut configuration = Self::of_flags(flags, None, &[])?;
+        let mut configuration = Self::of_flags(flags, None, &[], features)?;
         if let Some(anonymous) = document.anonymous {
             require(flags.anonymous_auth.is_none(), "anonymous", "must not be set together with --anonymous-auth")?;
             let has_effect = anonymous.enabled || anonymous.conditions.is_empty();
@@ -68,7 +74,7 @@ impl AuthenticationConfiguration {
         let previous = previous.map_or(&[][..], |previous| &previous.jwt);
         let mut urls = HashSet::new();
         configuration.jwt = each("jwt", document.jwt, |spec| {
-            let jwt = JwtAuthenticator::new(spec, &algorithms, &flags.service_account_issuers, previous)?;
+            let jwt = JwtAuthenticator::new(spec, &algorithms, &flags.service_account_issuers, previous, features)?;
             require(urls.insert(jwt.keys.issuer().to_owned()), "issuer.url", "another item has the same")?;
             Ok(jwt)
         })?;
@@ -81,8 +87,11 @@ impl AuthenticationConfiguration {
         flags: &AuthenticationFlags,
         jwt: Option<Value>,
         algorithms: &[String],
+        features: Features,
     ) -> Result<Self, ConfigError> {
-        let jwt = jwt.map(|spec| JwtAuthenticator::new(decode(spec)?, algorithms, &flags.service_account_issuers, &[]));
+        let jwt = jwt.map(|spec| {
+            JwtAuthenticator::new(decode(spec)?, algorithms, &flags.service_account_issuers, &[], features)
+        });
         Ok(Self {
             jwt: Vec::from_iter(jwt.transpose()?),
             anonymous: flags.anonymous_auth.map(|enabled| Anonymous { enabled, conditions: Vec::new() }),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config_files::{ConfigError, require};
+use features::Features;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
@@ -107,6 +108,7 @@ impl JwtAuthenticator {
         algorithms: &[String],
         own_issuers: &[String],
         previous: &[Self],
+        features: Features,
     ) -> Result<Self, ConfigError> {
         let issuer = spec.issuer;
         issuer.validate(own_issuers).map_err(|error| error.below("issuer"))?;
@@ -123,7 +125,12 @@ impl JwtAuthenticator {
             keys,
             algorithms: algorithms.to_vec(),
             audiences: issuer.audiences,
-            mapper: ClaimMapper::new(spec.claim_mappings, spec.claim_validation_rules, spec.user_validation_rules)?,
+            mapper: ClaimMapper::new(
+                spec.claim_mappings,
+                spec.claim_validation_rules,
+                spec.user_validation_rules,
+                features,
+            )?,
             distributed: ResponseCache::default(),
         })
     }

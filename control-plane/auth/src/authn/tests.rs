@@ -1,6 +1,7 @@
 //! Tests authentication with every type of credentials.
 
 use api_client::fake::Objects;
+use features::Features;
 use http::{HeaderName, HeaderValue};
 use pki::{KeyPairPem, Pki, PkiConfig};
 use rustls::pki_types::CertificateDer;
@@ -31,7 +32,7 @@ fn cluster() -> Cluster {
     let pki = Pki::load_or_create(&dir.keep(), &config).expect("certificates");
     let objects = Arc::new(Objects::default());
     objects.put("", "serviceaccounts", json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}));
-    for object in bootstrap_objects() {
+    for object in bootstrap_objects(Features::NEWEST) {
         objects.put("rbac.authorization.k8s.io", object.resource, object.object);
     }
     let key = pki.token_keys();

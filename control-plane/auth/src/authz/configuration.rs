@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use config_files::{APISERVER_CONFIG, ConfigError, Reloadable, decode_kind, each, parse, require};
+use features::Features;
 use health::Health;
 use serde::Deserialize;
 
@@ -60,12 +61,12 @@ impl Default for AuthorizationConfiguration {
 }
 
 impl AuthorizationConfiguration {
-    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+    pub fn parse(text: &str, features: Features) -> Result<Self, ConfigError> {
         let document: Document = decode_kind(parse(text)?, "AuthorizationConfiguration", &APISERVER_CONFIG)?;
         let mut names = HashSet::new();
         let modes = each("authorizers", document.authorizers, |spec| {
             require(names.insert(spec.name.clone()), "name", "another item has the same")?;
-            let webhook = spec.webhook.map(|webhook| WebhookAuthorizer::of_spec(spec.name, webhook));
+            let webhook = spec.webhook.map(|webhook| WebhookAuthorizer::of_spec(spec.name, webhook, features));
             Mode::new(&spec.mode, webhook.transpose().map_err(|error| error.below("webhook"))?)
         })?;
         Self::new("authorizers", modes)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use api_client::{AdminKind, ObjectReader};
 use api_machinery::{FieldSelector, Referent};
 use api_machinery::{is_mirror, pod_names, volume_names_secret};
-use features::Gate;
+use features::{Features, Gate};
 use serde_json::Value;
 
 use super::AccessQuery;
@@ -52,6 +52,7 @@ pub(super) struct NodeAuthorizer {
     reader: Arc<dyn ObjectReader>,
     /// The RBAC rules of the ClusterRole `system:node`.
     rules: Vec<PolicyRule>,
+    features: Features,
 }
 
 fn refuse(reason: impl Into<String>) -> Decision {
@@ -63,10 +64,11 @@ fn allow() -> Decision {
 }
 
 impl NodeAuthorizer {
-    pub(super) fn new(reader: Arc<dyn ObjectReader>) -> Self {
-        let role = bootstrap_objects().into_iter().find(|o| o.resource == "clusterroles" && o.name == "system:node");
+    pub(super) fn new(reader: Arc<dyn ObjectReader>, features: Features) -> Self {
+        let role =
+            bootstrap_objects(features).into_iter().find(|o| o.resource == "clusterroles" && o.name == "system:node");
         let rules = role.and_then(|mut role| serde_json::from_value(role.object["rules"].take()).ok());
-        Self { reader, rules: rules.expect("the bootstrap policy has the role of nodes") }
+        Self { reader, rules: rules.expect("the bootstrap policy has the role of nodes"), features }
     }
 
     pub(super) fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
@@ -98,7 +100,9 @@ impl NodeAuthorizer {
                 ("coordination.k8s.io", "leases") => return lease(node, query),
                 ("storage.k8s.io", "csinodes") => return csi_node(node, query),
                 ("resource.k8s.io", "resourceslices") => return self.resource_slice(node, query),
-                ("certificates.k8s.io", "podcertificaterequests") if features::enabled(Gate::PodCertificateRequest) => {
+                ("certificates.k8s.io", "podcertificaterequests")
+                    if self.features.enabled(Gate::PodCertificateRequest) =>
+                {
                     return self.certificate_request(node, query);
                 }
                 ("", "nodes") => return own_node(node, query),

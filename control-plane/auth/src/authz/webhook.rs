@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api_machinery::parse_duration;
 use config_files::{ConfigError, each, require};
+use features::Features;
 use serde::Deserialize;
 use serde_json::Value;
 use webhook_client::{CallError, ResponseCache, Webhook};
@@ -83,7 +84,7 @@ impl WebhookAuthorizer {
         }
     }
 
-    pub(super) fn of_spec(name: String, spec: WebhookSpec) -> Result<Self, ConfigError> {
+    pub(super) fn of_spec(name: String, spec: WebhookSpec, features: Features) -> Result<Self, ConfigError> {
         let timeout = duration("timeout", &spec.timeout)?;
         require(!timeout.is_zero() && timeout <= MAX_TIMEOUT, "timeout", "must be > 0s and <= 30s")?;
         let version = spec.subject_access_review_version.as_str();
@@ -100,7 +101,7 @@ impl WebhookAuthorizer {
         let is_short = spec.match_conditions.len() <= CONDITIONS_LIMIT;
         require(is_short, "matchConditions", format!("must have at most {CONDITIONS_LIMIT} items"))?;
         let conditions = each("matchConditions", spec.match_conditions, |one| {
-            Expression::condition(&one.expression, Variable::Request)
+            Expression::condition(&one.expression, Variable::Request, features)
         })?;
         let ttl = |field, text: Option<String>, default, is_cached| match is_cached {
             Some(false) => Ok(Duration::ZERO),

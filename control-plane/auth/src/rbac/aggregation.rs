@@ -42,6 +42,7 @@ fn selects(selector: &Value, labels: Option<&Map<String, Value>>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
 
     use super::*;
@@ -49,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_admin_role_aggregates_edit_and_view() {
-        let mut all: Vec<Arc<Value>> = bootstrap_objects()
+        let mut all: Vec<Arc<Value>> = bootstrap_objects(Features::NEWEST)
             .into_iter()
             .filter(|o| o.resource == "clusterroles")
             .map(|o| Arc::new(o.object))

@@ -42,11 +42,11 @@ fn policy_lines(features: Features) -> impl Iterator<Item = &'static str> {
     })
 }
 
-/// Returns the default RBAC objects for the Kubernetes version and feature gates of this process. Roles come before the bindings that refer
+/// Returns the default RBAC objects of a cluster with this Kubernetes version and these gates. Roles come before the bindings that refer
 /// to them.
-pub fn bootstrap_objects() -> Vec<BootstrapObject> {
+pub fn bootstrap_objects(features: Features) -> Vec<BootstrapObject> {
     let mut objects: Vec<BootstrapObject> = Vec::new();
-    for line in policy_lines(features::current()) {
+    for line in policy_lines(features) {
         let words: Vec<&str> = line.split_whitespace().collect();
         if line.starts_with(' ') {
             let last = objects.last_mut().expect("the policy begins with an object");
@@ -156,7 +156,11 @@ mod tests {
     use super::*;
 
     fn find(resource: &str, name: &str) -> Value {
-        bootstrap_objects().into_iter().find(|o| o.resource == resource && o.name == name).expect(name).object
+        bootstrap_objects(Features::NEWEST)
+            .into_iter()
+            .find(|o| o.resource == resource && o.name == name)
+            .expect(name)
+            .object
     }
 
     #[test]
@@ -191,8 +195,7 @@ mod tests {
 
     #[test]
     fn every_bootstrap_binding_refers_to_an_existing_role() {
-        features::set(Features::of(features::KubernetesVersion::NEWEST));
-        let objects = bootstrap_objects();
+        let objects = bootstrap_objects(Features::NEWEST);
         for binding in objects.iter().filter(|o| o.resource.ends_with("bindings")) {
             let role = &binding.object["roleRef"];
             let (resource, namespace) = match role["kind"].as_str() {
@@ -209,7 +212,7 @@ mod tests {
     #[test]
     fn default_rbac_roles_and_rules_for_a_feature_exist_only_if_its_feature_gate_is_on() {
         for (is_on, expected) in [(false, 0), (true, 3)] {
-            let features = features::current().with(Gate::PodCertificateRequest, is_on);
+            let features = Features::NEWEST.with(Gate::PodCertificateRequest, is_on);
             let lines = policy_lines(features).filter(|line| line.contains("podcertificaterequest"));
             assert_eq!(lines.count(), expected);
         }

@@ -1,5 +1,7 @@
 //! Estimates the cost of calls, by each function's cost rule, and the size of their results.
 
+use features::KubernetesVersion;
+
 use super::range::UNKNOWN;
 use super::{Elements, Estimator, NodeEstimate, ONE, Range, Step};
 use crate::cost::{CostRule, NEW_LIST, PATTERN, READ};
@@ -78,7 +80,7 @@ impl Call<'_, '_, '_> {
     fn part_of_url(&self) -> Option<Range> {
         let is_part = self.overload.is_member
             && matches!(self.first_type(), Type::Library(LibraryType::Url))
-            && features::current().version() >= features::KubernetesVersion::V1_37;
+            && self.estimator.checked.version >= KubernetesVersion::V1_37;
         is_part.then(|| Range { min: 0, max: self.size(0).max })
     }
 

@@ -1,8 +1,10 @@
 //! Looks up the size of a value by its path in the schema: `self.containers[0].name` is at most as long as the schema allows for that
 //! field.
 
+use features::KubernetesVersion;
+
 use crate::names::unescape;
-use crate::schema::{Schema, Shape, most_elements, property};
+use crate::schema::{Schema, Shape, estimated_property, most_elements};
 
 /// The steps that lead from a CEL variable to a value inside it. The size of a value can be estimated only if its path is known.
 pub(super) type Path = Vec<Step>;
@@ -17,7 +19,7 @@ pub(super) enum Step {
 }
 
 /// Returns the maximum number of characters, items or entries of the value at `path`, or `None` if the schema has no such value.
-pub(super) fn largest(root: &dyn Schema, path: &[Step]) -> Option<u64> {
+pub(super) fn largest(root: &dyn Schema, path: &[Step], version: KubernetesVersion) -> Option<u64> {
     let Some((step, rest)) = path.split_first() else {
         return Some(most_elements(root));
     };
@@ -27,8 +29,8 @@ pub(super) fn largest(root: &dyn Schema, path: &[Step]) -> Option<u64> {
         (Step::Keys, Shape::Map(_)) => {
             return rest.is_empty().then(|| root.longest_key().unsigned_abs());
         }
-        (Step::Name(name), Shape::Object | Shape::Map(_)) => property(root, &unescape(name)?)?,
+        (Step::Name(name), Shape::Object | Shape::Map(_)) => estimated_property(root, &unescape(name)?, version)?,
         _ => return None,
     };
-    largest(next, rest)
+    largest(next, rest, version)
 }

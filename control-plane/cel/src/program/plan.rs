@@ -1,5 +1,7 @@
 //! Compiles a type-checked expression into a program. Constant subexpressions are evaluated here, once.
 
+use features::KubernetesVersion;
+
 use super::{BindNode, CallNode, FoldNode, MatchNode, MessageNode, Node, Program};
 use crate::activation::LIMIT_PER_EVALUATION;
 use crate::ast::{Expression, Fold, Kind};
@@ -24,12 +26,13 @@ pub(super) enum Patterns {
     Limited,
 }
 
-pub(super) fn plan(expression: &Expression, patterns: Patterns) -> Result<Program, Error> {
-    let mut planner = Planner { locals: Vec::new(), patterns, pattern_steps: 0 };
-    Ok(Program { node: planner.plan(expression)?, pattern_steps: planner.pattern_steps })
+pub(super) fn plan(expression: &Expression, version: KubernetesVersion, patterns: Patterns) -> Result<Program, Error> {
+    let mut planner = Planner { version, locals: Vec::new(), patterns, pattern_steps: 0 };
+    Ok(Program { version, node: planner.plan(expression)?, pattern_steps: planner.pattern_steps })
 }
 
 struct Planner<'e> {
+    version: KubernetesVersion,
     /// The names of the variables that macros have bound. A name's index here is its value's position on the stack.
     locals: Vec<&'e str>,
     patterns: Patterns,
@@ -138,7 +141,7 @@ impl<'e> Planner<'e> {
             }
             _ => {}
         }
-        let function = function(name, true).ok_or_else(Error::no_such_overload)?;
+        let function = function(name).ok_or_else(Error::no_such_overload)?;
         if let Some(pattern) = Pattern::of(name)
             && let Some(Node::Constant(Value::String(text))) = arguments.get(1)
         {
@@ -154,7 +157,7 @@ impl<'e> Planner<'e> {
         if is_conversion(name)
             && let [Node::Constant(value)] = &*arguments
         {
-            let mut tracker = CostTracker::new(LIMIT_PER_EVALUATION);
+            let mut tracker = CostTracker::new(LIMIT_PER_EVALUATION, self.version);
             return Ok(Node::Constant((function.call)(&mut tracker, std::slice::from_ref(value))?));
         }
         Ok(Node::Call(Box::new(CallNode { call: function.call, cost_rule: function.cost_rule, arguments })))

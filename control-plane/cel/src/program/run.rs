@@ -208,7 +208,7 @@ impl<'v> Interpreter<'_, 'v> {
         self.tracker.spend(NEW_LIST)?;
         if node.kind == BindKind::Sort {
             let keys = self.sort_keys(&target, &node.body)?;
-            let sort = function("@sortByAssociatedKeys", false).expect("it is in the table");
+            let sort = function("@sortByAssociatedKeys").expect("it is in the table");
             let arguments = [target, keys];
             let sorted = (sort.call)(&mut self.tracker, &arguments)?;
             let cost = cost_rule(sort.cost_rule, &arguments, &sorted, &mut self.tracker)?;

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use features::KubernetesVersion;
+
 use super::list::same_keys;
 use super::{Library, List, Map, Value};
 use crate::cost_tracker::CostTracker;
@@ -94,7 +96,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, tracker: &mut CostTracker) -> Result<
     }
     // Items are left over if `b` has duplicates. Earlier versions overlook them.
     for (own, _) in present.iter().zip(is_matched).filter(|(_, is_matched)| !is_matched) {
-        if features::current().version() >= features::KubernetesVersion::V1_37 && !in_list(own, b, tracker)? {
+        if tracker.version >= KubernetesVersion::V1_37 && !in_list(own, b, tracker)? {
             return Ok(false);
         }
     }

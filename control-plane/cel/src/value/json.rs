@@ -107,7 +107,7 @@ fn unexpected(shape: Shape<'_>, json: &Json) -> Error {
 impl Value<'_> {
     /// Converts the value to JSON, for the result of a mutation. Fails for values that have no JSON form.
     pub fn to_json(&self) -> Result<Json, Error> {
-        json_of(self, &mut CostTracker::new(u64::MAX))
+        json_of(self, &mut CostTracker::for_result())
     }
 }
 
@@ -115,7 +115,7 @@ impl Value<'_> {
     /// Checks the type names of the object literals (CEL messages) in the result of a mutation expression. Each name must be the path of
     /// the field that holds the literal, as in `Object{spec: Object.spec{…}}`.
     pub fn check_message_names(&self) -> Result<(), String> {
-        let (mut wrong, mut tracker) = (Vec::new(), CostTracker::new(u64::MAX));
+        let (mut wrong, mut tracker) = (Vec::new(), CostTracker::for_result());
         match self {
             Value::List(list) => {
                 for operation in list.iter().flatten() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use features::Gate;
+use features::{Features, Gate};
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
@@ -21,15 +21,17 @@ pub(super) struct Report {
     scaler: Arc<HorizontalPodAutoscaler>,
     status: HorizontalPodAutoscalerStatus,
     now: Timestamp,
+    features: Features,
 }
 
 impl Report {
-    pub(super) fn new(scaler: Arc<HorizontalPodAutoscaler>, now: Timestamp) -> Self {
+    pub(super) fn new(scaler: Arc<HorizontalPodAutoscaler>, now: Timestamp, features: Features) -> Self {
         Self {
             status: scaler.status.clone().unwrap_or_default(),
             scaler,
             // As the API keeps times.
             now: Timestamp::from_second(now.as_second()).unwrap_or(now),
+            features,
         }
     }
 
@@ -60,17 +62,18 @@ impl Report {
         self.status.desired_replicas = desired.unwrap_or(self.status.desired_replicas);
         self.status.current_metrics = metrics;
         self.status.observed_generation =
-            self.scaler.metadata.generation.filter(|_| features::enabled(Gate::HPAGeneration));
+            self.scaler.metadata.generation.filter(|_| self.features.enabled(Gate::HPAGeneration));
     }
 
     /// Returns whether the autoscaler itself has scaled its target to zero.
     pub(super) fn is_scaled_to_zero(&self) -> bool {
         let mut conditions = self.status.conditions.iter().flatten();
-        features::enabled(Gate::HPAScaleToZero) && conditions.any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
+        self.features.enabled(Gate::HPAScaleToZero)
+            && conditions.any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
     }
 
     pub(super) fn set_scaled_to_zero(&mut self, holds: bool) {
-        if !features::enabled(Gate::HPAScaleToZero) {
+        if !self.features.enabled(Gate::HPAScaleToZero) {
             if let Some(conditions) = &mut self.status.conditions {
                 conditions.retain(|c| c.type_ != SCALED_TO_ZERO);
             }
@@ -113,11 +116,11 @@ mod tests {
 
     #[test]
     fn a_conditions_transition_time_changes_only_with_its_status() {
-        let mut report = Report::new(Arc::default(), at(10));
+        let mut report = Report::new(Arc::default(), at(10), Features::NEWEST);
         report.set(ABLE, true, "A", "first");
         let written = Arc::new(report.finish().expect("it is new"));
         let later = |holds, reason| {
-            let mut report = Report::new(written.clone(), at(20));
+            let mut report = Report::new(written.clone(), at(20), Features::NEWEST);
             report.set(ABLE, holds, reason, "first");
             report.finish()
         };

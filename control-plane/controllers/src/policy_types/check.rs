@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cel::{AdmissionVariables, Environment, Type};
+use features::Features;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicySpec;
 use serde_json::{Value, json};
 use structural::Schema;
@@ -20,6 +21,7 @@ pub(super) fn warnings(
     spec: &ValidatingAdmissionPolicySpec,
     types: &[CheckedType],
     params: Option<&Schema>,
+    features: Features,
 ) -> Vec<Value> {
     let mut found = Vec::new();
     for (index, validation) in spec.validations.iter().flatten().enumerate() {
@@ -32,7 +34,7 @@ pub(super) fn warnings(
                 continue;
             };
             let sentences = types.iter().filter_map(|checked| {
-                let issues = issues(spec, checked, params, text)?;
+                let issues = issues(spec, checked, params, text, features)?;
                 let (group, version, kind) = &checked.name;
                 Some(format!("{group}/{version}, Kind={kind}: {issues}\n"))
             });
@@ -54,10 +56,13 @@ fn issues(
     checked: &CheckedType,
     params: Option<&Schema>,
     text: &str,
+    features: Features,
 ) -> Option<String> {
     let (object, params) = (checked.schema.as_resource(), params.map(Schema::as_resource));
-    let mut environment: Environment<'_> =
-        Environment::admission(AdmissionVariables { params: spec.param_kind.is_some(), authorizer: true });
+    let mut environment: Environment<'_> = Environment::admission(
+        AdmissionVariables { params: spec.param_kind.is_some(), authorizer: true },
+        features.version(),
+    );
     if let Some(kind) = Type::of(&object) {
         environment = environment.variable("object", kind.clone()).variable("oldObject", kind);
     }
@@ -105,7 +110,7 @@ mod tests {
             });
             let spec = serde_json::from_value(spec).expect("a spec");
             let types = [CheckedType { name: name.clone(), schema: schema.clone() }];
-            let found = warnings(&spec, &types, None);
+            let found = warnings(&spec, &types, None, Features::NEWEST);
             found.first().map(|first| first["warning"].to_string())
         };
         assert_eq!(check("object.spec.replicas > 1 && variables.replicas > 1"), None);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use features::Features;
 use k8s_openapi::api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -25,12 +26,13 @@ pub(super) fn plan(
     active: &[Arc<PodSummary>],
     related: impl FnOnce() -> Vec<Arc<PodSummary>>,
     now: Timestamp,
+    features: Features,
 ) -> Plan {
     let wanted = usize::try_from(replicas).unwrap_or(0);
     match active.len() {
         running if running < wanted => Plan::Create((wanted - running).min(BURST_REPLICAS)),
         running if running > wanted => {
-            Plan::Delete(pods_to_delete(active, &related(), (running - wanted).min(BURST_REPLICAS), now))
+            Plan::Delete(pods_to_delete(active, &related(), (running - wanted).min(BURST_REPLICAS), now, features))
         }
         _ => Plan::Nothing,
     }
@@ -125,7 +127,7 @@ mod tests {
     fn replica_set_controller_creates_or_deletes_pods_to_match_the_desired_replicas() {
         let check = |replicas, running, expect: &str| {
             let pods = pods(running, running);
-            let plan = plan(replicas, &pods, Vec::new, Timestamp::UNIX_EPOCH);
+            let plan = plan(replicas, &pods, Vec::new, Timestamp::UNIX_EPOCH, Features::NEWEST);
             let text = match plan {
                 Plan::Nothing => "nothing".to_owned(),
                 Plan::Create(n) => format!("create {n}"),

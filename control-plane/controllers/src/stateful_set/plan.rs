@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use features::{Gate, KubernetesVersion};
+use features::{Features, Gate, KubernetesVersion};
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetStatus,
 };
@@ -17,7 +17,7 @@ use super::claims;
 use super::identity::{self, ordinal};
 use crate::error::Outcome;
 use crate::support::history::REVISION_HASH;
-use crate::support::{BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value, since};
+use crate::support::{BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value};
 
 /// A StatefulSet's two ControllerRevisions: the current one, which its pods had before the update, and the update revision, which they are
 /// being updated to.
@@ -92,6 +92,7 @@ pub(super) fn plan(
     pods: &[Arc<Pod>],
     revisions: &Revisions,
     now: Timestamp,
+    features: Features,
 ) -> Outcome<Vec<Action>> {
     let (first, wanted) = (first_ordinal(set), replicas(set));
     let range = first..first.saturating_add(wanted);
@@ -118,7 +119,7 @@ pub(super) fn plan(
     if let Some(strategy) = rolling(set).filter(|_| members.len() == range.len()) {
         let partition = usize::try_from(strategy.partition.unwrap_or(0)).unwrap_or(0);
         let update = revisions.update.name();
-        if features::enabled(Gate::MaxUnavailableStatefulSet) {
+        if features.enabled(Gate::MaxUnavailableStatefulSet) {
             let allowed = match &strategy.max_unavailable {
                 None => 1,
                 Some(value) => scaled_value(value, wanted, false)?.max(1),
@@ -233,7 +234,7 @@ impl Planner<'_> {
 
 /// Returns whether `action` is still performed after a pod could not be created. A StatefulSet with the `Parallel` policy still scales
 /// down, which may free the quota that the creation needs.
-pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action) -> bool {
+pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action, features: Features) -> bool {
     let first = first_ordinal(set);
     let range = first..first.saturating_add(replicas(set));
     let scales_down = match action {
@@ -241,7 +242,7 @@ pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action) -> boo
         Action::Delete(pod) => ordinal(set, pod).is_some_and(|at| !range.contains(&at)),
         _ => false,
     };
-    scales_down && is_parallel(set) && since(KubernetesVersion::V1_37)
+    scales_down && is_parallel(set) && features.since(KubernetesVersion::V1_37)
 }
 
 /// Computes the StatefulSet's status. The pods whose UIDs are in `deleted` were just deleted, and already count as terminating, because
@@ -253,6 +254,7 @@ pub(super) fn status(
     deleted: &HashSet<String>,
     revisions: &Revisions,
     now: Timestamp,
+    features: Features,
 ) -> StatefulSetStatus {
     let (current, update) = (revisions.current.name(), revisions.update.name());
     let mut counts = [0; 5];
@@ -272,7 +274,7 @@ pub(super) fn status(
     }
     let [all, ready, available, mut current_count, updated] = counts;
     let wanted = replicas(set);
-    let completes = rolling(set).is_some() || since(KubernetesVersion::V1_37);
+    let completes = rolling(set).is_some() || features.since(KubernetesVersion::V1_37);
     let done = completes && updated == wanted && ready == wanted && all == wanted;
     if done {
         current_count = updated;
@@ -333,7 +335,7 @@ mod tests {
 
     fn check(set: &StatefulSet, pods: &[&str], expect: &str) {
         let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-        let actions = plan(set, &pods, &revisions(), Timestamp::UNIX_EPOCH).expect("valid");
+        let actions = plan(set, &pods, &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST).expect("valid");
         let line = |action: &Action| match action {
             Action::Create { ordinal, updated } => {
                 format!("+{ordinal}{}", if *updated { "new" } else { "old" })
@@ -406,7 +408,7 @@ mod tests {
         let set = set(2, "OrderedReady", json!({"partition": 0}));
         let report = |pods: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-            let s = status(&set, &pods, &HashSet::new(), &revisions(), Timestamp::UNIX_EPOCH);
+            let s = status(&set, &pods, &HashSet::new(), &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST);
             format!(
                 "{} ready={:?} current={:?} updated={:?} {}",
                 s.replicas,
@@ -424,7 +426,7 @@ mod tests {
     #[test]
     fn plan_for_a_stateful_set_with_a_huge_replica_count_has_at_most_one_batch_of_actions() {
         let set = set(i32::MAX, "Parallel", json!({"partition": i32::MAX}));
-        let actions = plan(&set, &[], &revisions(), Timestamp::UNIX_EPOCH).expect("a plan");
+        let actions = plan(&set, &[], &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST).expect("a plan");
         assert_eq!(actions.len(), BURST_REPLICAS);
     }
 
@@ -434,14 +436,13 @@ mod tests {
         let pods = [pod("0:old:ready"), pod("1:old:ready")];
         let deleted = HashSet::from(["db-1".to_owned()]);
         let now = Timestamp::UNIX_EPOCH;
-        set.status = Some(status(&set, &pods, &deleted, &revisions(), now));
+        set.status = Some(status(&set, &pods, &deleted, &revisions(), now, Features::NEWEST));
         check(&set, &["0:old:ready"], "+1new");
         check(&set, &[], "+0old");
     }
 
     #[test]
     fn stateful_set_max_unavailable_counts_all_unavailable_pods_but_never_delays_replacing_them() {
-        features::set(features::Features::of(KubernetesVersion::V1_37));
         let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
         check(&set(3, "OrderedReady", json!({"maxUnavailable": 2})), &all, "-2 -1");
         check(&set(3, "Parallel", json!({"maxUnavailable": "10%"})), &all, "-2");
@@ -460,8 +461,9 @@ mod tests {
 
     #[test]
     fn after_a_failed_pod_creation_a_stateful_set_continues_only_with_a_parallel_scale_down() {
-        features::set(features::Features::of(KubernetesVersion::V1_37));
-        let follows = |policy, text| follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)));
+        let follows = |policy, text| {
+            follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)), Features::NEWEST)
+        };
         assert!(follows("Parallel", "2:old:ready"));
         assert!(!follows("Parallel", "1:old:ready"));
         assert!(!follows("OrderedReady", "2:old:ready"));

@@ -51,7 +51,6 @@ impl Summary for PodSummary {
         let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
         let reason = status.and_then(|s| s.reason.as_deref());
         let cost = pod.annotation(DELETION_COST);
-        let cost = cost.filter(|_| features::enabled(features::Gate::PodDeletionCost));
         Self {
             metadata,
             created: pod.created(),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use features::{Features, Gate};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -125,6 +126,7 @@ pub(crate) fn pods_to_delete(
     related: &[Arc<PodSummary>],
     count: usize,
     now: Timestamp,
+    features: Features,
 ) -> Vec<Arc<PodSummary>> {
     let mut chosen = pods.to_vec();
     if count < pods.len() {
@@ -134,7 +136,7 @@ pub(crate) fn pods_to_delete(
         }
         let rank = |pod: &PodSummary| on_node.get(&*pod.node).copied().unwrap_or(0);
         chosen.sort_by(|a, b| {
-            let key = |pod: &PodSummary| deletion_key(pod, rank(pod), now);
+            let key = |pod: &PodSummary| deletion_key(pod, rank(pod), now, features);
             key(a).cmp(&key(b)).then_with(|| a.uid().cmp(b.uid()))
         });
     }
@@ -146,13 +148,13 @@ pub(crate) fn pods_to_delete(
 ///
 /// Upstream (`ActivePodsWithRanks`) lets the uid decide between pods that became ready at similar times. That is not a total order, and
 /// Rust's sort may panic without one. Here the caller compares the uids, which are random, only if two keys are equal.
-fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp) -> impl Ord + use<> {
+fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp, features: Features) -> impl Ord + use<> {
     let ready_since = pod.readiness.ready_since();
     (
         !pod.node.is_empty(),
         pod.phase_rank,
         pod.readiness.is_ready,
-        pod.deletion_cost,
+        features.enabled(Gate::PodDeletionCost).then_some(pod.deletion_cost),
         Reverse(rank),
         ready_since.map(|since| logarithmic_age(since, now)),
         Reverse(pod.restarts),
@@ -199,10 +201,12 @@ mod tests {
         ];
         let related = [pods[0].clone(), pod("other", "n1", "Running", true, 0), pods[1].clone()];
         let (pods, related) = (pods.map(|p| PodSummary::of(&p)), related.map(|p| PodSummary::of(&p)));
-        let names = |count| -> Vec<String> {
-            pods_to_delete(&pods, &related, count, now).iter().map(|p| p.name().to_owned()).collect()
+        let names = |features| -> Vec<String> {
+            pods_to_delete(&pods, &related, 5, now, features).iter().map(|p| p.name().to_owned()).collect()
         };
-        assert_eq!(names(5), ["unassigned", "pending", "unready", "cheap", "crowded"]);
+        assert_eq!(names(Features::NEWEST), ["unassigned", "pending", "unready", "cheap", "crowded"]);
+        let without_cost = Features::NEWEST.with(Gate::PodDeletionCost, false);
+        assert_eq!(names(without_cost)[3], "crowded");
     }
 
     #[test]
@@ -226,9 +230,9 @@ mod tests {
             PodSummary::of(&serde_json::from_value(value).expect("a pod"))
         };
         let mut pods: Vec<_> = (0..100).map(similar).collect();
-        let chosen = pods_to_delete(&pods, &[], 25, now);
+        let chosen = pods_to_delete(&pods, &[], 25, now, Features::NEWEST);
         assert!(chosen.iter().all(|pod| pod.restarts.0 == 3));
         pods.reverse();
-        assert_eq!(pods_to_delete(&pods, &[], 25, now), chosen);
+        assert_eq!(pods_to_delete(&pods, &[], 25, now, Features::NEWEST), chosen);
     }
 }

@@ -26,7 +26,7 @@ const REASON_UNUSED: &str = "NoPodsUsingPVC";
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let claims = context.informer::<PersistentVolumeClaim>();
     enqueue_on_change(&claims, queue);
-    if !features::enabled(Gate::PersistentVolumeClaimUnusedSinceTime) {
+    if !context.options.features.enabled(Gate::PersistentVolumeClaimUnusedSinceTime) {
         let context = context.clone();
         return Arc::new(StaleConditions { context, claims });
     }

@@ -9,6 +9,7 @@ use api_machinery::Status;
 use bytes::Bytes;
 use controllers::{Options, run_all};
 use dyn_async::dyn_async;
+use features::Features;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, ResourceQuota, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -189,7 +190,7 @@ async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1"}}});
     cluster.create_in::<ResourceQuota>(NS, quota).await;
     let client = failing_at_first(&cluster, "/resourcequotas/q/");
-    let quotas = tokio::spawn(admission::run_quota_controller(client, cluster.reader()));
+    let quotas = tokio::spawn(admission::run_quota_controller(client, cluster.reader(), Features::NEWEST));
     let client = failing_at_first(&cluster, "/clusterroles/view?");
     let roles = tokio::spawn(auth::rbac::aggregate_cluster_roles(client, cluster.reader()));
     let is_counted = |quota: &ResourceQuota| json!(quota.status)["used"]["pods"] == "0";

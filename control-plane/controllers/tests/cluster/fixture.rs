@@ -8,6 +8,7 @@ use api_server::{ApiServer, Config, MemoryStore, SecurityConfig, SecurityParts, 
 use auth::LegacyToken;
 use bytes::Bytes;
 use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
+use features::Features;
 use pki::{Pki, PkiConfig, TokenKeys};
 use serde_json::Value;
 use tokio::task::JoinHandle;
@@ -105,8 +106,8 @@ impl Cluster {
                 advertise_address: "127.0.0.1:6443".parse().expect("an address"),
                 service_cidr: ([10, 43, 0, 0].into(), 16),
                 service_ranges: Default::default(),
-                version: "v1.36.0".into(),
                 commit: String::new(),
+                features: Features::NEWEST,
             },
             extensions: Vec::new(),
             health: Default::default(),

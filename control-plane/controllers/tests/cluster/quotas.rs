@@ -2,6 +2,7 @@
 //! ClusterRoles are aggregated.
 
 use api_client::Verb;
+use features::Features;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::api::rbac::v1::ClusterRole;
@@ -15,7 +16,8 @@ use crate::never;
 async fn quota_usage_drops_on_deletion_even_if_the_kind_was_defined_after_the_quota() {
     const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
     let cluster = Cluster::start().await;
-    let keeping = tokio::spawn(admission::run_quota_controller(cluster.client.clone(), cluster.reader()));
+    let keeping =
+        tokio::spawn(admission::run_quota_controller(cluster.client.clone(), cluster.reader(), Features::NEWEST));
     let hard = json!({"count/cronjobs.batch": "5", "count/widgets.example.com": "5"});
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     cluster.create_in::<ResourceQuota>("default", quota).await;

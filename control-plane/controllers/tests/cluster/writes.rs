@@ -8,7 +8,6 @@ use api_client::{Backend, Call, Verb, WatchStream};
 use api_machinery::Status;
 use bytes::Bytes;
 use dyn_async::dyn_async;
-use features::{Features, KubernetesVersion};
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
@@ -238,7 +237,6 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn feature_gated_controllers_make_the_same_writes_as_upstream_with_their_own_permissions() {
-    features::set(Features::of(KubernetesVersion::NEWEST));
     let cluster = Cluster::start().await;
     let named = |field: &str, value| json!({"metadata": {"name": "a"}, field: value});
     let stored = named("template", template("a", "one"));

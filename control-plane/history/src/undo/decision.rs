@@ -1,6 +1,7 @@
 //! What an undo has decided for one object, and the request that carries it out.
 
 use api_machinery::{Reason, Status};
+use features::Features;
 use http::Method;
 use serde_json::Value;
 
@@ -52,11 +53,11 @@ impl Decision {
 
     /// Turns a decision to write an object into a conflict if the API would drop some of its fields, unless `overwrite` is set. `lost`
     /// names those fields, which the cluster's Kubernetes version or feature gates do not support.
-    pub fn losing(self, lost: &[String], overwrite: bool) -> Self {
+    pub fn losing(self, lost: &[String], overwrite: bool, features: Features) -> Self {
         if lost.is_empty() || !self.effect.writes() {
             return self;
         }
-        let lacks = format!("Kubernetes {} lacks {}", features::current(), lost.join(", "));
+        let lacks = format!("Kubernetes {features} lacks {}", lost.join(", "));
         if !overwrite {
             let note = format!("{lacks}; --overwrite writes the object without that");
             return Self::new(Effect::Conflict, note);
@@ -120,9 +121,9 @@ mod tests {
     #[test]
     fn undo_that_would_drop_an_unsupported_field_reports_it_and_writes_only_with_overwrite() {
         let restore = || Decision::write(Effect::Restore, Value::Null);
-        assert!(restore().losing(&[], false).effect.writes());
+        assert!(restore().losing(&[], false, Features::NEWEST).effect.writes());
         for overwrite in [false, true] {
-            let decision = restore().losing(&["spec.new".to_owned()], overwrite);
+            let decision = restore().losing(&["spec.new".to_owned()], overwrite, Features::NEWEST);
             assert_eq!(decision.effect.writes(), overwrite);
             assert!(decision.note.contains("lacks spec.new"), "{}", decision.note);
         }

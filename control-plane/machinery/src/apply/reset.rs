@@ -67,12 +67,15 @@ pub fn reset_fields(kind: &Kind, subresource: &str) -> &'static FieldSet {
 
 #[cfg(test)]
 mod tests {
+
+    use features::Features;
+
     use super::*;
     use crate::kind::KindTable;
 
     #[test]
     fn reset_fields_lists_the_fields_that_a_write_to_a_kind_or_subresource_cannot_change() {
-        let table = KindTable::builtin();
+        let table = KindTable::of(Features::NEWEST);
         for (group, kind, subresource, expect) in [
             ("apps", "ReplicaSet", "", r#"{"f:status":{}}"#),
             ("apps", "ReplicaSet", "status", r#"{"f:spec":{}}"#),

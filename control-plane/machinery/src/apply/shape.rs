@@ -84,8 +84,8 @@ pub struct Node {
 
 impl Node {
     /// Returns the `Node` for the top level of an object whose built-in schema type is `id`.
-    pub fn new(id: TypeId) -> Node {
-        Node::of(Schema::global(), Some(Type::Struct(id)))
+    pub fn new(schema: &'static Schema, id: TypeId) -> Node {
+        Node::of(schema, Some(Type::Struct(id)))
     }
 
     fn of(schema: &'static Schema, ty: Option<Type>) -> Node {

@@ -20,7 +20,7 @@ impl Scenario {
         &mut self,
         manager: &str,
         subresource: &str,
-        act: impl FnOnce(&FieldManager<'_, TypeId>, Option<&Value>) -> T,
+        act: impl FnOnce(&FieldManager<'_, BuiltInType>, Option<&Value>) -> T,
     ) -> T {
         self.seconds += 1;
         let (group, version, kind) = self.kind;
@@ -31,7 +31,7 @@ impl Scenario {
             _ => FieldSet::of_fields(&[&["status"]]),
         };
         let writer = FieldManager {
-            object_type: Schema::global().kind(group, version, kind).expect("a known kind"),
+            object_type: BuiltInType::of(Schema::newest(), group, version, kind).expect("a known kind"),
             api_version: &api_version,
             manager,
             subresource,
@@ -75,8 +75,8 @@ impl Scenario {
 
     fn decode(&self, value: &mut Value) {
         let (group, version, kind) = self.kind;
-        let id = Schema::global().kind(group, version, kind).expect("a known kind");
-        let unknown = decode(Schema::global(), id, value, Form::Complete).expect("fits");
+        let id = Schema::newest().kind(group, version, kind).expect("a known kind");
+        let unknown = decode(Schema::newest(), id, value, Form::Complete).expect("fits");
         assert_eq!(unknown, vec![]);
     }
 

@@ -184,7 +184,7 @@ mod tests {
     proptest! {
         #[test]
         fn managed_fields_edited_as_text_equal_those_computed_from_parsed_values(writes in vec(("[a\"]", 0..5, 0..3, service()), 2..8)) {
-            let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");
+            let object_type = crate::BuiltInType::of(Schema::newest(), "", "v1", "Service").expect("a known kind");
             let mut live: Option<Value> = None;
             for (manager, how, second, mut new) in writes {
                 let (subresource, reset) = if how < 2 { ("status", "spec") } else { ("", "status") };

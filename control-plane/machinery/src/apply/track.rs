@@ -263,7 +263,7 @@ mod tests {
             fn fast_path_computes_the_same_managed_fields_as_the_full_comparison(
                 writes in proptest::collection::vec(("[ab]", service()), 2..6),
             ) {
-                let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");
+                let object_type = crate::BuiltInType::of(Schema::newest(), "", "v1", "Service").expect("a known kind");
                 let reset = FieldSet::of_fields(&[&["status"]]);
                 let mut live: Option<Value> = None;
                 for (second, (manager, new)) in writes.into_iter().enumerate() {

@@ -1,5 +1,6 @@
 //! Compares the discovery documents with those that Kubernetes 1.36 returns. The tests are skipped if that external test data is missing.
 
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::*;
@@ -13,7 +14,7 @@ fn golden(file: &str) -> Option<Value> {
 
 /// Returns the kinds that an upstream API server serves by itself, without metrics-server.
 fn builtin() -> KindTable {
-    let mut table = KindTable::builtin();
+    let mut table = KindTable::of(Features::of(KubernetesVersion::V1_36));
     for kind in ["NodeMetrics", "PodMetrics"] {
         table.remove("metrics.k8s.io", kind).expect("was there");
     }
@@ -88,14 +89,14 @@ fn discovery_of_a_single_group_matches_upstream() {
     let Some(expected) = golden("apis__autoscaling.json") else {
         return;
     };
-    let group = api_group(&KindTable::builtin(), "autoscaling").expect("served");
+    let group = api_group(&KindTable::of(Features::NEWEST), "autoscaling").expect("served");
     assert_eq!(serde_json::to_value(group).expect("plain data"), expected);
-    assert!(api_group(&KindTable::builtin(), "example.com").is_none());
+    assert!(api_group(&KindTable::of(Features::NEWEST), "example.com").is_none());
 }
 
 #[test]
 fn discovery_lists_the_same_metrics_api_resources_as_metrics_server() {
-    let document = api_resource_list(&KindTable::builtin(), "metrics.k8s.io", "v1beta1");
+    let document = api_resource_list(&KindTable::of(Features::NEWEST), "metrics.k8s.io", "v1beta1");
     let found = serde_json::to_value(document.expect("served")).expect("plain data");
     let resource = |name: &str, namespaced: bool, kind: &str| {
         serde_json::json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind,

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use features::{Features, KubernetesVersion};
+use features::Features;
 
 use super::{Kind, Text};
 
@@ -40,8 +40,9 @@ const GROUP_ORDER: [&str; 23] = [
 const LAST_GROUP: &str = "metrics.k8s.io";
 
 /// Every kind that is served.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct KindTable {
+    features: Features,
     rows: Vec<Arc<Kind>>,
     /// The kinds indexed by API group, in the order in which they were added.
     groups: HashMap<String, Vec<Arc<Kind>>>,
@@ -57,28 +58,33 @@ pub struct KindConflict {
 }
 
 impl KindTable {
-    /// Returns the table of the built-in kinds that are served with this process's Kubernetes version and feature gates.
-    pub fn builtin() -> KindTable {
-        Self::of(features::current())
+    /// Returns a table without kinds, for a cluster with `features`.
+    pub fn empty(features: Features) -> KindTable {
+        KindTable { features, rows: Vec::new(), groups: HashMap::new() }
     }
 
     /// The built-in kinds that a cluster with `features` serves.
     pub fn of(features: Features) -> KindTable {
         let kinds = crate::kinds::all(features).into_iter();
-        Self::from_rows(kinds.filter(|kind| kind.is_served(features)))
+        Self::from_rows(kinds.filter(|kind| kind.is_served(features)), features)
     }
 
     /// Returns the built-in kinds of all supported Kubernetes versions, regardless of their feature gates.
     pub fn all() -> KindTable {
-        Self::from_rows(crate::kinds::all(Features::of(KubernetesVersion::NEWEST)))
+        Self::from_rows(crate::kinds::all(Features::NEWEST), Features::NEWEST)
     }
 
-    fn from_rows(kinds: impl IntoIterator<Item = Kind>) -> KindTable {
-        let mut table = KindTable::default();
+    fn from_rows(kinds: impl IntoIterator<Item = Kind>, features: Features) -> KindTable {
+        let mut table = KindTable::empty(features);
         for kind in kinds {
             table.insert(kind).expect("built-in rows are unique");
         }
         table
+    }
+
+    /// Returns the features of the cluster that serves these kinds.
+    pub fn features(&self) -> Features {
+        self.features
     }
 
     /// The kind served at `/apis/GROUP/VERSION/PLURAL` (`/api/v1/PLURAL` for the empty group).
@@ -215,7 +221,7 @@ mod tests {
 
     #[test]
     fn kinds_can_be_added_to_and_removed_from_the_table_of_served_kinds() {
-        let mut table = KindTable::builtin();
+        let mut table = KindTable::of(Features::NEWEST);
         let pod = table.kind("", "Pod").expect("Pod").as_ref().clone();
         assert!(table.insert(pod.clone()).is_err(), "a second row for a kind must be refused");
         let custom = Kind {

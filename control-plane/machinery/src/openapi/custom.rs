@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::definitions::{Dialect, Writer};
@@ -33,16 +34,18 @@ pub fn custom_definition_name(group: &str, version: &str, kind: &str) -> String 
 
 /// Returns the OpenAPI description of a field of a built-in type. The lookup unpacks the stored descriptions, so callers should cache the
 /// result.
+///
+/// The text is that of the newest Kubernetes version.
 pub fn field_description(definition: &str, field: &str) -> Option<String> {
-    let mut text = super::descriptions::Descriptions::load().definition(definition);
+    let mut text = super::descriptions::Descriptions::load(KubernetesVersion::NEWEST).definition(definition);
     text.fields.remove(field)
 }
 
 impl CustomKind<'_> {
     /// Converts this custom kind to a `Kind`. The result supports the same operations as a built-in kind, and has the `status` and `scale`
     /// subresources if the CRD enables them.
-    fn row(&self) -> Kind {
-        let table = KindTable::builtin();
+    fn row(&self, features: Features) -> Kind {
+        let table = KindTable::of(features);
         let like = table.kind("apps", "Deployment");
         let like = Kind::clone(like.expect("Deployment is built in"));
         let kept = |subresource: &Subresource| match &*subresource.name {
@@ -68,17 +71,17 @@ impl CustomKind<'_> {
         }
     }
 
-    fn paths(&self) -> Vec<(String, Value)> {
+    fn paths(&self, features: Features) -> Vec<(String, Value)> {
         let (group, version) = (self.group, self.version);
-        let mut paths = kind_paths(&self.row(), GroupVersion { group, version });
+        let mut paths = kind_paths(&self.row(features), GroupVersion { group, version }, features);
         // Upstream reports nothing of the deprecated paths for watches here.
         paths.retain(|(path, _)| !path.contains("/watch/"));
         paths
     }
 
     /// Returns the kind's paths in the OpenAPI v2 document.
-    pub fn openapi_v2_paths(&self) -> impl Iterator<Item = (String, Value)> {
-        let paths = self.paths().into_iter();
+    pub fn openapi_v2_paths(&self, features: Features) -> impl Iterator<Item = (String, Value)> {
+        let paths = self.paths(features).into_iter();
         paths.map(|(path, item)| (path, path_item(item)))
     }
 }
@@ -94,12 +97,13 @@ pub fn write_custom_openapi_v3(
     version: &str,
     kinds: &[CustomKind<'_>],
     definitions: &[(String, Value)],
+    features: Features,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let schema = Schema::global();
+    let schema = Schema::of(features.version());
     let mut expected = BTreeSet::new();
     out.write_all(br#"{"openapi":"3.0.0","info":{"title":"Kubernetes CRD Swagger","version":"v0.1.0"},"paths":{"#)?;
-    let paths = kinds.iter().flat_map(CustomKind::paths);
+    let paths = kinds.iter().flat_map(|kind| kind.paths(features));
     for (index, (path, mut item)) in paths.enumerate() {
         collect_references(schema, &mut item, &mut expected);
         write_entry(out, index, &path, &item)?;

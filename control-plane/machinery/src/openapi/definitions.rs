@@ -53,7 +53,7 @@ pub(super) fn pointer(dialect: Dialect, name: &str) -> String {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(schema: &'a Schema, dialect: Dialect, group_version: Option<(&'a str, &'a str)>) -> Writer<'a> {
-        Writer { schema, dialect, group_version, descriptions: Descriptions::load() }
+        Writer { schema, dialect, group_version, descriptions: Descriptions::load(schema.version()) }
     }
 
     /// Returns the OpenAPI schema of the type definition `id`.
@@ -74,7 +74,7 @@ impl<'a> Writer<'a> {
         if !definition.fields.is_empty() {
             let properties = definition.fields.iter().map(|field| {
                 let mut property = self.property(field, text.fields.get(field.name));
-                super::enums::add(definition.name, field.name, &mut property);
+                super::enums::add(self.schema.version(), definition.name, field.name, &mut property);
                 (field.name.to_owned(), Value::Object(property))
             });
             out.insert("properties".into(), Value::Object(properties.collect()));

@@ -5,11 +5,13 @@
 use std::collections::HashMap;
 use std::io::Read;
 
+use features::KubernetesVersion;
+
 use crate::versions::lines_of;
 
 static PACKED: &[u8] = include_bytes!("../../data/descriptions.txt.gz");
 
-/// The OpenAPI descriptions of the built-in types and their fields, for the Kubernetes version that this process serves.
+/// The OpenAPI descriptions of the built-in types and their fields, for one Kubernetes version.
 pub(super) struct Descriptions {
     text: String,
     /// For each OpenAPI definition, by name, the byte offset in `text` at which its descriptions begin.
@@ -17,10 +19,10 @@ pub(super) struct Descriptions {
 }
 
 impl Descriptions {
-    pub(super) fn load() -> Descriptions {
+    pub(super) fn load(version: KubernetesVersion) -> Descriptions {
         let mut text = String::new();
         flate2::read::GzDecoder::new(PACKED).read_to_string(&mut text).expect("the compiled-in descriptions inflate");
-        let lines = lines_of(&text, features::current().version());
+        let lines = lines_of(&text, version);
         let text: String = lines.flat_map(|line| [line, "\n"]).collect();
         let mut definitions = HashMap::new();
         let mut at = 0;

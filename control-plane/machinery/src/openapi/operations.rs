@@ -3,6 +3,7 @@
 //! Clients read from them which resources exist, the kind of a request's body, and which parameters are supported (kubectl looks for
 //! `fieldValidation` on PATCH).
 
+use features::Features;
 use serde_json::{Map, Value, json};
 
 use super::definitions::{Dialect, pointer};
@@ -65,6 +66,7 @@ struct Subject<'a> {
     body: (&'a str, &'a str, &'a str),
     subresource: &'a str,
     namespaced: bool,
+    features: Features,
 }
 
 impl Subject<'_> {
@@ -78,7 +80,7 @@ impl Subject<'_> {
     fn definition(&self, suffix: &str) -> String {
         let (group, version, kind) = self.body;
         let name = format!("{kind}{suffix}");
-        let schema = Schema::global();
+        let schema = Schema::of(self.features.version());
         match schema.kind(group, version, &name) {
             Some(id) => schema.definition(id).name.to_owned(),
             None if self.is_custom() => super::custom_definition_name(group, version, &name),
@@ -89,7 +91,7 @@ impl Subject<'_> {
     /// Returns whether the resource's kind is a custom kind, which is defined at run time.
     fn is_custom(&self) -> bool {
         let GroupVersion { group, version } = self.version;
-        let built_in = Schema::global().kind(group, version, &self.kind.kind);
+        let built_in = Schema::of(self.features.version()).kind(group, version, &self.kind.kind);
         built_in.is_none()
     }
 
@@ -178,13 +180,14 @@ impl PathItem {
 }
 
 /// Returns the OpenAPI paths of a kind in one version, each as the URL path and its path item.
-pub(super) fn kind_paths(kind: &Kind, version: GroupVersion<'_>) -> Vec<(String, Value)> {
+pub(super) fn kind_paths(kind: &Kind, version: GroupVersion<'_>, features: Features) -> Vec<(String, Value)> {
     let subject = Subject {
         kind,
         version,
         body: (version.group, version.version, &kind.kind),
         subresource: "",
         namespaced: kind.namespaced,
+        features,
     };
     let base = format!("/{}", version.path());
     let scope = if kind.namespaced { "/namespaces/{namespace}" } else { "" };

@@ -1,10 +1,15 @@
 //! Compares the generated OpenAPI documents with those of an upstream API server, if these are available.
 
+use features::{Features, KubernetesVersion};
+
 use super::*;
 
-fn document(path: &str) -> Value {
+/// The features with which upstream served the golden documents.
+const GOLDEN: Features = Features::of(KubernetesVersion::V1_36);
+
+fn document(path: &str, features: Features) -> Value {
     let mut out = Vec::new();
-    assert!(write_openapi_v3(&KindTable::builtin(), path, &mut out).expect("memory does not fail"));
+    assert!(write_openapi_v3(&KindTable::of(features), path, &mut out).expect("memory does not fail"));
     serde_json::from_slice(&out).expect("a document is JSON")
 }
 
@@ -42,7 +47,7 @@ fn plain(value: &mut Value) {
 }
 
 fn versions() -> Vec<String> {
-    let table = KindTable::builtin();
+    let table = KindTable::of(GOLDEN);
     document_paths(&table).into_iter().filter(|path| path.starts_with("api") && path != "apis").collect()
 }
 
@@ -53,7 +58,7 @@ fn openapi_schemas_match_upstream() {
         let Some(mut expect) = golden(&path) else {
             continue;
         };
-        let mut found = document(&path);
+        let mut found = document(&path, GOLDEN);
         let name = "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceSpec";
         // A list type on a field that is no list: upstream publishes it, and it means nothing.
         if let Some(Value::Object(ca)) =
@@ -106,7 +111,7 @@ fn openapi_operations_match_upstream() {
         let Some(expect) = golden(&path) else {
             continue;
         };
-        let (expect, found) = (operations_of(&expect), operations_of(&document(&path)));
+        let (expect, found) = (operations_of(&expect), operations_of(&document(&path, GOLDEN)));
         let missing: Vec<_> = expect.difference(&found).collect();
         let surplus: Vec<_> = found.difference(&expect).collect();
         assert!(missing.is_empty() && surplus.is_empty(), "{path}: missing {missing:#?}, surplus {surplus:#?}");
@@ -115,7 +120,7 @@ fn openapi_operations_match_upstream() {
 
 #[test]
 fn openapi_index_lists_every_document_with_its_hash() {
-    let table = KindTable::builtin();
+    let table = KindTable::of(Features::NEWEST);
     let index = openapi_v3_index(&table);
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().expect("a URL");
     let hash = openapi_v3_hash(&table, "apis/apps/v1").expect("a hash");
@@ -126,7 +131,7 @@ fn openapi_index_lists_every_document_with_its_hash() {
 
 #[test]
 fn openapi_fields_have_descriptions() {
-    let document = document("apis/apps/v1");
+    let document = document("apis/apps/v1", Features::NEWEST);
     let spec = &document["components"]["schemas"]["io.k8s.api.apps.v1.DeploymentSpec"];
     let replicas = spec["properties"]["replicas"]["description"].as_str().expect("a description");
     assert!(replicas.contains("pods"), "{replicas}");
@@ -135,8 +140,8 @@ fn openapi_fields_have_descriptions() {
     assert!(names.contains(&&Value::from("fieldValidation")), "{names:?}");
 }
 
-fn assert_v2_has_no_dangling_references() {
-    let table = KindTable::builtin();
+fn assert_v2_has_no_dangling_references(features: Features) {
+    let table = KindTable::of(features);
     let mut out = Vec::new();
     openapi_v2(&table, &OpenApiParts::default(), &mut out).expect("memory does not fail");
     let document: Value = serde_json::from_slice(&out).expect("JSON");
@@ -162,7 +167,7 @@ fn assert_v2_has_no_dangling_references() {
 
 #[test]
 fn openapi_schemas_list_the_allowed_values_of_enum_fields_and_of_enum_list_items() {
-    let core = document("api/v1");
+    let core = document("api/v1", Features::NEWEST);
     let of = |name: &str| &core["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")]["properties"];
     assert_eq!(of("PodSpec")["restartPolicy"]["enum"], json!(["Always", "Never", "OnFailure"]));
     let modes = &of("PersistentVolumeClaimSpec")["accessModes"];
@@ -172,18 +177,18 @@ fn openapi_schemas_list_the_allowed_values_of_enum_fields_and_of_enum_list_items
 #[test]
 fn openapi_documents_match_the_selected_kubernetes_version() {
     let mut hashes = BTreeSet::new();
-    for version in features::KubernetesVersion::SUPPORTED {
-        features::set(features::Features::of(version));
-        let is_new = version >= features::KubernetesVersion::V1_37;
-        let certificates = document("apis/certificates.k8s.io/v1");
+    for version in KubernetesVersion::SUPPORTED {
+        let features = Features::of(version);
+        let is_new = version >= KubernetesVersion::V1_37;
+        let certificates = document("apis/certificates.k8s.io/v1", features);
         let bundles = &certificates["paths"]["/apis/certificates.k8s.io/v1/clustertrustbundles"];
         assert_eq!(bundles.is_object(), is_new, "{version}");
-        let apps = document("apis/apps/v1");
+        let apps = document("apis/apps/v1", features);
         let probe = &apps["components"]["schemas"]["io.k8s.api.core.v1.HTTPGetAction"];
         let protocol = &probe["properties"]["protocol"];
         assert_eq!(protocol["description"].is_string(), is_new, "{version}");
         assert_eq!(protocol["enum"].is_array(), is_new, "{version}");
-        assert!(hashes.insert(openapi_v3_hash(&KindTable::builtin(), "apis/apps/v1")));
-        assert_v2_has_no_dangling_references();
+        assert!(hashes.insert(openapi_v3_hash(&KindTable::of(features), "apis/apps/v1")));
+        assert_v2_has_no_dangling_references(features);
     }
 }

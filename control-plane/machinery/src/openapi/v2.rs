@@ -25,7 +25,7 @@ pub struct OpenApiParts {
 ///
 /// Returns the writer's error.
 pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -> io::Result<()> {
-    let schema = Schema::global();
+    let schema = Schema::of(table.features().version());
     let mut expected = BTreeSet::new();
     let mut index = 0;
     let info = json!({"title": "Kubernetes", "version": release(schema)});
@@ -54,7 +54,7 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
 /// Returns the OpenAPI v2 document encoded as a gnostic `openapi.v2.Document` protobuf message
 /// (`application/com.github.proto-openapi.spec.v2@v1.0+protobuf`).
 pub fn openapi_v2_protobuf(table: &KindTable, more: &OpenApiParts) -> Vec<u8> {
-    let schema = Schema::global();
+    let schema = Schema::of(table.features().version());
     let mut expected = BTreeSet::new();
     let mut document = protobuf::Document::new("Kubernetes", &release(schema));
     for_each_path(table, &mut |path, item| {

@@ -34,7 +34,7 @@ impl ProtobufObject {
     /// # Errors
     ///
     /// Fails if the bytes are not JSON.
-    pub fn encode(json: &[u8]) -> Result<Self, ProtobufError> {
+    pub fn encode(schema: &Schema, json: &[u8]) -> Result<Self, ProtobufError> {
         let object = Json::parse(json).map_err(|error| ProtobufError::Json(error.to_string()))?;
         let text = |name| object.get(name).and_then(Json::as_str).unwrap_or_default();
         let (api_version, kind) = (text("apiVersion"), text("kind"));
@@ -42,7 +42,7 @@ impl ProtobufObject {
         out.put(&TAIL);
         // The list of the versions of the core group names none itself.
         let version = if api_version.is_empty() { "v1" } else { api_version };
-        let schema = Schema::global();
+
         match built_in(schema, version, kind) {
             Some(id) => message(schema, id, &object, &mut out),
             None => {
@@ -88,7 +88,7 @@ impl ProtobufObject {
 }
 
 fn named(name: &str) -> TypeId {
-    let found = Schema::global().named(name);
+    let found = Schema::newest().named(name);
     found.expect("the schema table has the types of metadata")
 }
 
@@ -124,7 +124,7 @@ pub fn protobuf_list_head(api_version: &str, kind: &str, meta: &ListMeta, items:
     let meta = serde_json::to_vec(meta).unwrap_or_default();
     let meta = Json::parse(&meta).unwrap_or(Json::Null);
     let mut out = Writer::with_capacity(256);
-    message(Schema::global(), named(LIST_META), &meta, &mut out);
+    message(Schema::newest(), named(LIST_META), &meta, &mut out);
     out.close(1, 0);
     let length = out.len() + items;
     close(&mut out, length, api_version, kind);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use features::{Features, KubernetesVersion};
+use features::KubernetesVersion;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -34,7 +34,6 @@ fn golden_objects(version: KubernetesVersion) -> Vec<(String, Vec<u8>, Vec<u8>)>
 #[test]
 fn upstreams_golden_objects_are_the_same_in_json_and_protobuf() {
     for version in KubernetesVersion::SUPPORTED {
-        features::set(Features::of(version));
         compare_golden_objects(version);
     }
 }
@@ -45,14 +44,14 @@ fn compare_golden_objects(version: KubernetesVersion) {
     let any = !objects.is_empty();
     for (name, json, protobuf) in objects {
         let expected: Value = serde_json::from_slice(&json).expect("golden files are JSON");
-        match decode_protobuf(Schema::global(), &protobuf, ("", "")) {
+        match decode_protobuf(Schema::of(version), &protobuf, ("", "")) {
             // Versions that are not served are not in the table.
             Err(ProtobufError::Kind { .. }) => continue,
             Ok(value) if value == expected => seen += 1,
             Ok(value) => wrong.push(format!("{name}: {}", first_difference("", &value, &expected))),
             Err(error) => wrong.push(format!("{name}: {error}")),
         }
-        let encoded = ProtobufObject::encode(&json).expect("is JSON");
+        let encoded = ProtobufObject::encode(Schema::of(version), &json).expect("is JSON");
         if encoded.bytes() != &protobuf {
             let same = encoded.bytes().iter().zip(&protobuf);
             let at = same.take_while(|(a, b)| a == b).count();
@@ -92,18 +91,18 @@ fn protobuf_decoding_omits_empty_fields() {
     let head = [0x0a, 15, 0x0a, 2, b'v', b'1', 0x12, 9];
     let bytes = [&PROTOBUF_MAGIC[..], &head, b"Namespace", &[0x12, object.len() as u8], &object].concat();
     assert_eq!(
-        decode_protobuf(Schema::global(), &bytes, ("", "")),
+        decode_protobuf(Schema::newest(), &bytes, ("", "")),
         Ok(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}, "spec": {}, "status": {}}))
     );
 }
 
 #[test]
 fn malformed_protobuf_is_rejected() {
-    let decode = |bytes: &[u8]| decode_protobuf(Schema::global(), bytes, ("v1", "Pod"));
+    let decode = |bytes: &[u8]| decode_protobuf(Schema::newest(), bytes, ("v1", "Pod"));
     assert_eq!(decode(b"{}"), Err(ProtobufError::Prefix));
     assert_eq!(decode(b"k8s\0\x12\x05ab"), Err(ProtobufError::Truncated));
     assert_eq!(decode(b"k8s\0\x00"), Err(ProtobufError::Tag));
-    let unknown = decode_protobuf(Schema::global(), b"k8s\0", ("v1", "Nothing"));
+    let unknown = decode_protobuf(Schema::newest(), b"k8s\0", ("v1", "Nothing"));
     assert_eq!(unknown.expect_err("no such kind").to_string(), r#"no kind "Nothing" is registered for version "v1""#);
 }
 
@@ -111,7 +110,7 @@ proptest! {
     #[test]
     fn decoding_arbitrary_bytes_as_protobuf_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let framed = [&PROTOBUF_MAGIC[..], &[0x12, bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8], &bytes].concat();
-        let _ = decode_protobuf(Schema::global(), &framed, ("v1", "Pod"));
+        let _ = decode_protobuf(Schema::newest(), &framed, ("v1", "Pod"));
     }
 }
 
@@ -131,7 +130,7 @@ fn field(tag: u8, bytes: &[u8]) -> Vec<u8> {
 fn short_protobuf_messages_cannot_decode_to_large_or_deep_objects() {
     let decode = |object: &[u8], kind| {
         let bytes = [&PROTOBUF_MAGIC[..], &field(0x12, object)].concat();
-        decode_protobuf(Schema::global(), &bytes, kind)
+        decode_protobuf(Schema::newest(), &bytes, kind)
     };
     // Data of a ConfigMap: entries without key and value.
     let entries = [0x12, 0].repeat(600_000);
@@ -148,8 +147,7 @@ fn short_protobuf_messages_cannot_decode_to_large_or_deep_objects() {
 }
 
 /// Returns a random value of the type `ty`, whose fields are nested at most `depth` levels deep.
-fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
-    let schema = Schema::global();
+fn random(schema: &Schema, ty: Type, depth: u32, rng: &mut StdRng) -> Value {
     match ty {
         Type::String => ["", "a", "é\n", "some longer text"][rng.random_range(0..4)].into(),
         Type::Bytes => ["", "YQ==", "AP8="][rng.random_range(0..3)].into(),
@@ -168,12 +166,12 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
         Type::List(list) => {
             let item = schema.list(list).item;
             let items = 0..rng.random_range(1..3);
-            items.map(|_| random(item, depth, rng)).collect()
+            items.map(|_| random(schema, item, depth, rng)).collect()
         }
         Type::Map(map) => {
             let value = schema.map(map).value;
             let keys = ["b", "a.b/c", "", "é"][rng.random_range(0..3)..].iter();
-            let entries = keys.map(|key| ((*key).to_owned(), random(value, depth, rng)));
+            let entries = keys.map(|key| ((*key).to_owned(), random(schema, value, depth, rng)));
             Value::Object(entries.collect())
         }
         Type::Struct(id) => {
@@ -198,7 +196,7 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
                 if field.go_type == Some(DURATION) {
                     object.insert(field.name.into(), "1m15.5s".into());
                 } else if !is_type && (is_kept || depth > 0 && rng.random_ratio(2, 3)) {
-                    object.insert(field.name.into(), random(field.ty, depth.saturating_sub(1), rng));
+                    object.insert(field.name.into(), random(schema, field.ty, depth.saturating_sub(1), rng));
                 }
             }
             Value::Object(object)
@@ -209,8 +207,7 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
 #[test]
 fn every_type_round_trips_through_protobuf() {
     for version in KubernetesVersion::SUPPORTED {
-        features::set(Features::of(version));
-        round_trip_every_type(Schema::global());
+        round_trip_every_type(Schema::of(version));
     }
 }
 
@@ -223,7 +220,7 @@ fn round_trip_every_type(schema: &'static Schema) {
     let structs = schema.definitions().filter(|(_, d)| has_form(d));
     for (id, definition) in structs {
         for _ in 0..4 {
-            let mut value = random(Type::Struct(id), 2, &mut rng);
+            let mut value = random(schema, Type::Struct(id), 2, &mut rng);
             decode(schema, id, &mut value, Form::Complete).expect("fits its type");
             let text = value.to_string();
             let json = json::Json::parse(text.as_bytes()).expect("is JSON");
@@ -245,17 +242,17 @@ fn protobuf_encoding_treats_json_values_of_the_wrong_type_as_absent() {
         "spec": {"containers": [7, {"name": 1, "ports": [{"containerPort": 1.5}, {"containerPort": 5_000_000_000_i64}]}],
                  "hostNetwork": "yes", "terminationGracePeriodSeconds": {}, "nodeSelector": ["a"], "restartPolicy": null},
     });
-    let encoded = ProtobufObject::encode(wrong.to_string().as_bytes()).expect("is JSON");
-    let read = decode_protobuf(Schema::global(), encoded.bytes(), ("", "")).expect("is read");
+    let encoded = ProtobufObject::encode(Schema::newest(), wrong.to_string().as_bytes()).expect("is JSON");
+    let read = decode_protobuf(Schema::newest(), encoded.bytes(), ("", "")).expect("is read");
     let port = json!({"containerPort": 0});
     let expected = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {}, "status": {},
         "spec": {"containers": [{"name": "", "ports": [port, port], "resources": {}}]},
     });
     assert_eq!(read, expected);
-    assert!(ProtobufObject::encode(b"{\"a").is_err());
+    assert!(ProtobufObject::encode(Schema::newest(), b"{\"a").is_err());
     for json in ["null", "7", "{}", r#"{"kind":7}"#] {
-        assert!(ProtobufObject::encode(json.as_bytes()).is_ok(), "{json}");
+        assert!(ProtobufObject::encode(Schema::newest(), json.as_bytes()).is_ok(), "{json}");
     }
 }
 
@@ -265,20 +262,20 @@ fn metadata_of_a_protobuf_object_can_be_decoded_without_the_rest_of_the_object()
     {
         let metadata = json!({"name": "a", "labels": {"b": "c"}, "resourceVersion": "7"});
         let object = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata, "data": {"x": "y"}});
-        let encoded = ProtobufObject::encode(object.to_string().as_bytes()).expect("is JSON");
+        let encoded = ProtobufObject::encode(Schema::newest(), object.to_string().as_bytes()).expect("is JSON");
         let partial = encoded.partial("v1beta1");
-        let read = decode_protobuf(Schema::global(), &partial, ("", "")).expect("is read");
+        let read = decode_protobuf(Schema::newest(), &partial, ("", "")).expect("is read");
         assert_eq!(
             read,
             json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1beta1", "metadata": metadata})
         );
         for bytes in [encoded.bytes(), &partial] {
-            let read = protobuf_metadata(Schema::global(), bytes);
+            let read = protobuf_metadata(Schema::newest(), bytes);
             assert_eq!(read.as_ref(), Some(&metadata));
         }
         // Nothing but the envelope differs from the same ConfigMap without data.
         let plain = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata});
-        let plain = ProtobufObject::encode(plain.to_string().as_bytes()).expect("is JSON");
+        let plain = ProtobufObject::encode(Schema::newest(), plain.to_string().as_bytes()).expect("is JSON");
         assert_eq!(encoded.metadata(), plain.message());
     }
 }
@@ -286,7 +283,7 @@ fn metadata_of_a_protobuf_object_can_be_decoded_without_the_rest_of_the_object()
 #[test]
 fn lists_and_watch_events_built_from_already_encoded_protobuf_objects_decode_correctly() {
     let item = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}});
-    let item = ProtobufObject::encode(item.to_string().as_bytes()).expect("is JSON");
+    let item = ProtobufObject::encode(Schema::newest(), item.to_string().as_bytes()).expect("is JSON");
     let message = item.message();
     let items = protobuf_item_head_length(message.len()) + message.len();
     let meta =
@@ -297,7 +294,7 @@ fn lists_and_watch_events_built_from_already_encoded_protobuf_objects_decode_cor
         list.extend_from_slice(message);
     }
     list.extend_from_slice(PROTOBUF_LIST_TAIL);
-    let read = decode_protobuf(Schema::global(), &list, ("", "")).expect("is read");
+    let read = decode_protobuf(Schema::newest(), &list, ("", "")).expect("is read");
     let expected = json!({"metadata": {"name": "a"}});
     assert_eq!(
         read,

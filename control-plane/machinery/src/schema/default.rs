@@ -57,7 +57,7 @@ mod tests {
 
     #[track_caller]
     fn check(kind: (&str, &str, &str), mut value: Value, expect: Value) {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         let id = schema.kind(kind.0, kind.1, kind.2).expect("kind");
         apply_defaults(schema, id, &mut value);
         assert_eq!(value, expect);

@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn empty_lists_and_maps_that_decoding_dropped_can_be_put_back_for_validation() {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         let id = schema.kind("", "v1", "Pod").expect("a kind");
         let mut object = json!({"metadata": {"labels": {}}, "spec": {"volumes": [], "containers": [
             {"name": "a", "args": [], "resources": {"limits": {}}}]}});

@@ -224,7 +224,7 @@ mod tests {
     const ROOTS: [&str; 2] = ["Pod", "PersistentVolume"];
 
     fn references(kind: &str, referent: Referent) -> References {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         let root = schema.kind("", "v1", kind).expect("a kind of the core");
         References::new(schema, root, referent)
     }
@@ -331,7 +331,7 @@ mod tests {
     /// Returns all fields that are reachable from the types Pod and PersistentVolume. Each is given as the name of its type, its own name
     /// and its description.
     fn fields() -> BTreeSet<(&'static str, &'static str, String)> {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         let mut text = String::new();
         flate2::read::GzDecoder::new(&include_bytes!("../../data/descriptions.txt.gz")[..])
             .read_to_string(&mut text)
@@ -364,7 +364,7 @@ mod tests {
     /// Returns the fields that are traversed in the search for references to other objects, each as the name of its type and its own name.
     fn visited() -> BTreeSet<(&'static str, &'static str)> {
         fn add(ty: TypeId, steps: &[Step], all: &mut BTreeSet<(&'static str, &'static str)>) {
-            let schema = Schema::global();
+            let schema = Schema::newest();
             let definition = schema.definition(ty);
             for step in steps {
                 all.insert((definition.short_name(), step.field));
@@ -376,7 +376,7 @@ mod tests {
         }
         let mut all = BTreeSet::new();
         for kind in ROOTS {
-            let root = Schema::global().kind("", "v1", kind).expect(kind);
+            let root = Schema::newest().kind("", "v1", kind).expect(kind);
             for (_, referent) in FIELD_NAMES {
                 add(root, &references(kind, referent).0, &mut all);
             }
@@ -413,7 +413,6 @@ mod tests {
 
     #[test]
     fn the_reference_visitor_covers_every_field_that_refers_to_another_object() {
-        features::set(features::Features::of(features::KubernetesVersion::NEWEST));
         let (mut fields, mut visited) = (fields(), visited());
         let found = forgotten(&fields, &visited);
         assert_eq!(found, [""; 0], "visit them, or list them in NAME_NONE");

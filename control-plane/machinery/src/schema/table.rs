@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn schema_table_resolves_kinds_and_field_paths() {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         let deployment = schema.kind("apps", "v1", "Deployment").expect("apps/v1 Deployment");
         assert_eq!(schema.definition(deployment).go_name(), "v1.Deployment");
         assert!(schema.kind("apps", "v1", "Pod").is_none());
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn schema_definitions_and_their_fields_are_sorted() {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         assert!(schema.definitions.is_sorted_by(|a, b| a.name < b.name));
         for (_, definition) in schema.definitions() {
             assert!(definition.fields.is_sorted_by(|a, b| a.name < b.name), "{}", definition.name);

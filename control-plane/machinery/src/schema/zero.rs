@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn unset_fields_get_the_zero_values_that_upstreams_go_encoder_always_writes() {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         for (group, version, kind, field, expected) in [
             ("", "v1", "ResourceQuota", "status", Some(json!({}))),
             ("storage.k8s.io", "v1", "VolumeAttachment", "status", Some(json!({"attached": false}))),
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn empty_list_is_omitted_unless_upstream_always_encodes_its_field_which_makes_it_null() {
-        let schema = Schema::global();
+        let schema = Schema::newest();
         let group = "rbac.authorization.k8s.io";
         let id = schema.kind(group, "v1", "ClusterRole").expect("a kind");
         let mut role = json!({"rules": [], "metadata": {"finalizers": [], "name": "a"}});

@@ -188,6 +188,7 @@ fn unescape(value: &str) -> Result<String, SelectorError> {
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
 
     use super::*;
@@ -208,7 +209,7 @@ mod tests {
 
     #[test]
     fn field_selector_matches_an_object_only_if_all_selected_fields_have_the_required_values() {
-        let table = KindTable::builtin();
+        let table = KindTable::of(Features::NEWEST);
         let pod = json!({"metadata": {"name": "web", "namespace": "prod"}, "spec": {"nodeName": "n1"}, "status": {}});
         for (selector, expected) in [
             ("metadata.name=web,spec.nodeName=n1", true),

@@ -7,7 +7,7 @@ use super::*;
 
 fn merge(api: &str, original: Value, patch: Value) -> Result<Value, StrategicMergeError> {
     let parts: Vec<&str> = api.split('/').collect();
-    let schema = Schema::global();
+    let schema = Schema::newest();
     let id = schema.kind(parts[0], parts[1], parts[2]).expect("a known kind");
     strategic_merge(schema, id, original, patch)
 }

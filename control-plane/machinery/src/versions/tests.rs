@@ -1,10 +1,10 @@
 //! Tests of the fields and kinds that depend on the version of Kubernetes or on a feature gate.
 
-use features::{Features, Gate, KubernetesVersion};
+use features::{Features, Gate};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Form, KindTable, ObjectExt, Schema, TypeId, decode};
+use crate::{Form, KindTable, ObjectExt, References, Referent, Schema, TypeId, decode};
 
 const OLD: Features = Features::of(KubernetesVersion::V1_36);
 const NEW: Features = Features::of(KubernetesVersion::V1_37);
@@ -172,4 +172,34 @@ fn kinds_are_served_only_if_the_kubernetes_version_and_feature_gates_allow_them(
     assert_eq!(missing(NEW), "");
     let without = NEW.with(Gate::StorageVersionMigrator, false);
     assert_eq!(missing(without), "StorageVersionMigration");
+}
+
+/// `Schema::newest` is used for these types and references in clusters of every version.
+#[test]
+fn metadata_types_and_references_to_other_objects_are_the_same_in_all_versions() {
+    let described = |schema: &'static Schema| {
+        let mut lines = Vec::new();
+        for (_, definition) in schema.definitions().filter(|(_, definition)| definition.name.contains(".meta.v1.")) {
+            for field in &definition.fields {
+                let element = schema.element_definition(field.ty);
+                lines.push(format!("{} {} {} {} {element:?}", definition.name, field.name, field.number, field.flags));
+            }
+        }
+        for kind in ["Pod", "PersistentVolume"] {
+            let root = schema.kind("", "v1", kind).expect(kind);
+            for referent in [
+                Referent::Secret,
+                Referent::ConfigMap,
+                Referent::ServiceAccount,
+                Referent::PersistentVolumeClaim,
+                Referent::ResourceClaim,
+            ] {
+                lines.extend(References::new(schema, root, referent).paths());
+            }
+        }
+        lines
+    };
+    for version in KubernetesVersion::SUPPORTED {
+        assert_eq!(described(Schema::of(version)), described(Schema::newest()), "{version}");
+    }
 }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use api_client::ObjectKey;
 use api_client::devices::device_claim;
+use features::Features;
 use k8s_openapi::api::resource::v1::{AllocationResult, DeviceRequest, ResourceClaim};
 
 use super::Devices;
@@ -109,9 +110,10 @@ pub fn allocate(
     node: &NodeInfo,
     claims: &[&ResourceClaim],
     steps: &Steps,
+    features: Features,
 ) -> Result<Outcome, AllocationError> {
     let pools = devices.inventory.pools_on(node);
-    let mut candidates = Candidates::new(devices, node, &pools, steps);
+    let mut candidates = Candidates::new(devices, node, &pools, steps, features);
     let mut all = Vec::new();
     let mut most = 0;
     for (at, claim) in claims.iter().enumerate() {
@@ -138,7 +140,7 @@ pub fn allocate(
     };
     let results = claims.iter().enumerate().map(|(at, claim)| {
         let own: Vec<_> = picks.iter().filter(|pick| pick.claim == at).collect();
-        result::allocation(claim, &own, &node.name)
+        result::allocation(claim, &own, &node.name, features)
     });
     Ok(Outcome::Allocated(results.collect()))
 }

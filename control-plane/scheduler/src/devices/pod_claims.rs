@@ -10,6 +10,7 @@ use api_client::devices::{
     ClaimName, allocated_devices, allocation, can_be_reserved, is_made_for, is_reserved_for, pod_claims,
 };
 use corev1_helpers::node_selector_matches;
+use features::Features;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use k8s_openapi::jiff::Timestamp;
 
@@ -32,6 +33,7 @@ pub struct PodClaims<'a> {
     pub claims: Vec<&'a Arc<ResourceClaim>>,
     /// The extended resources that the pod requests and that a DeviceClass backs, each with that class.
     extended: Vec<(&'a str, &'a str)>,
+    features: Features,
 }
 
 /// The allocations that a pod's unallocated claims would get on a node.
@@ -77,12 +79,12 @@ fn being_allocated(key: &ObjectKey) -> Rejection {
 
 impl<'a> PodClaims<'a> {
     /// Looks up the pod's claims. Returns `None` if the pod needs no devices.
-    pub fn of(pod: &'a PodInfo, devices: &'a Devices) -> Result<Option<Self>, Rejection> {
+    pub fn of(pod: &'a PodInfo, devices: &'a Devices, features: Features) -> Result<Option<Self>, Rejection> {
         let entries = pod_claims(&pod.pod);
         if entries.is_empty() && pod.requests.others.is_empty() {
             return Ok(None);
         }
-        let mut own = Self::without_claims(pod, devices);
+        let mut own = Self::without_claims(pod, devices, features);
         for entry in entries {
             let name = ClaimName::of(&pod.pod, entry);
             if let Some(claim) = own.usable(name)?
@@ -102,10 +104,10 @@ impl<'a> PodClaims<'a> {
         Ok(Some(own).filter(|own| !own.claims.is_empty() || !own.extended.is_empty()))
     }
 
-    fn without_claims(pod: &'a PodInfo, devices: &'a Devices) -> Self {
+    fn without_claims(pod: &'a PodInfo, devices: &'a Devices, features: Features) -> Self {
         let asked = pod.requests.others.iter().filter(|(_, amount)| **amount > 0);
         let backed = asked.filter_map(|(name, _)| Some((name.as_str(), devices.inventory.class_of_resource(name)?)));
-        Self { pod, devices, claims: Vec::new(), extended: backed.collect() }
+        Self { pod, devices, claims: Vec::new(), extended: backed.collect(), features }
     }
 
     /// Returns the ResourceClaim that an earlier scheduling attempt created for the pod's extended resources, if that attempt did not bind
@@ -167,7 +169,7 @@ impl<'a> PodClaims<'a> {
         let (claim, mappings) = made.filter(|(_, mappings)| !mappings.is_empty()).unzip();
         open.extend(claim.map(Arc::new));
         let claims: Vec<&ResourceClaim> = open.iter().map(Arc::as_ref).collect();
-        match allocate(self.devices, node, &claims, steps)? {
+        match allocate(self.devices, node, &claims, steps, self.features)? {
             Outcome::Allocated(results) => {
                 let allocations = open.into_iter().zip(results).collect();
                 Ok(Fit { allocations, mappings })

@@ -5,9 +5,10 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use cel::{Activation, Budget, DeviceValue, Environment, LIMIT_PER_EVALUATION, Program};
+use features::Features;
 use k8s_openapi::api::resource::v1::DeviceAttribute;
 
 use super::allocator::Steps;
@@ -33,8 +34,6 @@ const CEL_STEPS_PER_STEP: u64 = 20;
 /// compiling them took, and the limit corresponds to about 25 MB.
 const PATTERN_STEPS_LIMIT: u64 = 8_000_000;
 
-static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
-
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SelectorError {
     #[error("CEL compile error: {0}")]
@@ -53,13 +52,19 @@ pub struct Matches(RefCell<HashMap<Arc<str>, Vec<Option<bool>>>>);
 pub struct Selectors(RefCell<HashMap<Arc<str>, Arc<Program>>>);
 
 impl Selectors {
-    pub fn matches(&self, expression: &str, offer: Offer<'_>, steps: &Steps) -> Result<bool, SelectorError> {
+    pub fn matches(
+        &self,
+        expression: &str,
+        offer: Offer<'_>,
+        steps: &Steps,
+        features: Features,
+    ) -> Result<bool, SelectorError> {
         steps.spend(expression.len() as u64 / BYTES_PER_STEP);
         let mut known = offer.slice.matches.0.borrow_mut();
         if let Some(matches) = known.get(expression).and_then(|devices| devices[offer.index]) {
             return Ok(matches);
         }
-        let (text, program) = self.compile(expression, steps)?;
+        let (text, program) = self.compile(expression, steps, features)?;
         let mut budget = Budget::new(LIMIT_PER_EVALUATION);
         let matches = evaluate(&program, offer, &mut budget);
         let cost = LIMIT_PER_EVALUATION - budget.left();
@@ -73,12 +78,17 @@ impl Selectors {
         Ok(matches)
     }
 
-    fn compile(&self, expression: &str, steps: &Steps) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
+    fn compile(
+        &self,
+        expression: &str,
+        steps: &Steps,
+        features: Features,
+    ) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
         let mut programs = self.0.borrow_mut();
         if let Some((text, program)) = programs.get_key_value(expression) {
             return Ok((text.clone(), program.clone()));
         }
-        let checked = ENVIRONMENT.check(expression);
+        let checked = Environment::device(features.version()).check(expression);
         let checked = checked.map_err(|issues| SelectorError::Compile(issues.to_string()))?;
         let program = checked.selector_program();
         let program = Arc::new(program.map_err(|error| SelectorError::Compile(error.to_string()))?);

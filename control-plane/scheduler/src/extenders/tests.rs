@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, mpsc};
 
+use features::Features;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -59,7 +60,7 @@ impl Fixture {
         extender["managedResources"] = json!([{"name": "example.com/gpu", "ignoredByScheduler": true}]);
         let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
             "extenders": [extender]});
-        let mut state = State::new(&Configuration::parse(&file.to_string()).expect("valid"));
+        let mut state = State::new(&Configuration::parse(&file.to_string()).expect("valid"), Features::NEWEST);
         for name in ["a", "b", "c"] {
             let node = json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": "1", "pods": "9"}}});
             state.cluster.set_node(Arc::new(serde_json::from_value(node).expect("a node")));

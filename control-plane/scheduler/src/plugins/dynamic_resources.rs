@@ -45,7 +45,7 @@ fn rejection(unfit: Unfit, node: &NodeInfo) -> Rejection {
 }
 
 pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
-    let Some(claims) = PodClaims::of(cycle.pod, &cycle.cluster.devices)? else {
+    let Some(claims) = PodClaims::of(cycle.pod, &cycle.cluster.devices, cycle.cluster.features)? else {
         return Ok(PreFilterResult::skip());
     };
     let args = &cycle.args.dynamic_resources;
@@ -75,7 +75,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
 }
 
 pub fn score<'a>(cycle: Cycle<'a>, nodes: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
-    let claims = PodClaims::of(cycle.pod, &cycle.cluster.devices).ok()?;
+    let claims = PodClaims::of(cycle.pod, &cycle.cluster.devices, cycle.cluster.features).ok()?;
     let claims = claims.filter(PodClaims::have_preferences)?;
     let fit = fitter(&claims, cycle.args);
     let of = |node: &&NodeInfo| (node.id, fit(node).map_or(0, |fit| fit.preference()));
@@ -85,7 +85,7 @@ pub fn score<'a>(cycle: Cycle<'a>, nodes: &[&'a NodeInfo]) -> Option<NodeScore<'
 
 /// Reserves the devices for the pod's claims on the node, so that no other pod is given them.
 pub fn reserve(cluster: &mut Cluster, args: &Args, pod: &Arc<PodInfo>, node: &str) -> Result<Option<Task>, Rejection> {
-    let Some((claims, info)) = PodClaims::of(pod, &cluster.devices)?.zip(cluster.node(node)) else {
+    let Some((claims, info)) = PodClaims::of(pod, &cluster.devices, cluster.features)?.zip(cluster.node(node)) else {
         return Ok(None);
     };
     let fit = fitter(&claims, args)(info).map_err(|unfit| rejection(unfit, info))?;

@@ -4,7 +4,7 @@
 
 use features::KubernetesVersion;
 
-use crate::framework::{Cycle, MAX_SCORE, NodeScore, since};
+use crate::framework::{Cycle, MAX_SCORE, NodeScore};
 use crate::node_info::NodeInfo;
 
 const MEBIBYTE: i64 = 1 << 20;
@@ -19,7 +19,7 @@ pub fn score<'a>(Cycle { pod, cluster, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> O
     let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
 
     let volumes = spec.volumes.iter().flatten().filter_map(|v| v.image.as_ref());
-    let counted_volumes = volumes.clone().filter(|_| since(KubernetesVersion::V1_37));
+    let counted_volumes = volumes.clone().filter(|_| cluster.features.since(KubernetesVersion::V1_37));
     let most = MAX_CONTAINER_THRESHOLD * (containers.clone().count() + counted_volumes.count()) as i64;
     let images = containers.filter_map(|c| c.image.as_ref());
     let images = images.chain(volumes.filter_map(|v| v.reference.as_ref()));

@@ -17,8 +17,9 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     if new.is_empty() {
         return Ok(PreFilterResult::skip());
     }
-    let is_required =
-        |driver: &&str| features::enabled(Gate::VolumeLimitScaling) && storage.is_required_on_nodes(driver);
+    let is_required = |driver: &&str| {
+        cycle.cluster.features.enabled(Gate::VolumeLimitScaling) && storage.is_required_on_nodes(driver)
+    };
     let required: BTreeSet<&str> = new.iter().map(|volume| volume.driver).filter(is_required).collect();
     Ok(PreFilterResult::each(move |node| {
         if let Some(driver) = required.iter().find(|driver| !storage.is_registered(&node.name, driver)) {

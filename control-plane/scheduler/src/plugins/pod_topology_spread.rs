@@ -6,6 +6,8 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use features::KubernetesVersion;
+
 use crate::affinity::Scope;
 use crate::cache::Cluster;
 use crate::framework::{Cycle, NodeScore, PreFilterResult, Rejection};
@@ -57,9 +59,7 @@ impl<'a> ConstraintState<'a> {
         let group =
             Group { terms: vec![(Scope::Named(namespace), constraint.selector.clone())], with_terminating: false };
         // In 1.36, as upstream has it, a selector for all pods counts none.
-        let counts = if constraint.selector.selects_everything()
-            && !crate::framework::since(features::KubernetesVersion::V1_37)
-        {
+        let counts = if constraint.selector.selects_everything() && !cluster.features.since(KubernetesVersion::V1_37) {
             Arc::default()
         } else {
             cluster.counts(&group)

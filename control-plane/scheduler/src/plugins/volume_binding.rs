@@ -8,8 +8,6 @@ mod progress;
 
 use std::sync::Arc;
 
-use features::Gate;
-
 use super::resource_allocation::on_line;
 use crate::args::Args;
 use crate::cache::Cluster;
@@ -17,6 +15,7 @@ use crate::framework::{Cycle, MAX_SCORE, NodeScore, PreFilterResult, Rejection, 
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::storage::PodVolumeClaims;
+use features::Gate;
 use futures::TryFutureExt;
 use pre_bind::Binding;
 
@@ -30,7 +29,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
 /// Scores nodes by the share of their storage that the pod's unbound claims would take. By default, the smallest share is best.
 pub fn score<'a>(cycle: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     const EMPTIEST_FIRST: &[(i64, i64)] = &[(0, MAX_SCORE), (100, 0)];
-    let default = features::enabled(Gate::StorageCapacityScoring).then_some(EMPTIEST_FIRST);
+    let default = cycle.cluster.features.enabled(Gate::StorageCapacityScoring).then_some(EMPTIEST_FIRST);
     let shape = cycle.args.volume_binding.shape.as_deref().or(default)?;
     let needs = PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage).ok()?.filter(PodVolumeClaims::are_open)?;
     Some(Box::new(move |node| {

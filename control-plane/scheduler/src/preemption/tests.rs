@@ -46,7 +46,7 @@ fn pod(text: &str, more: &Value) -> Arc<PodInfo> {
 
 /// Builds a cluster with these pods and the nodes that they name.
 fn cluster(pods: &[&str]) -> Cluster {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::new(Features::NEWEST);
     for text in pods {
         let name = text.split('.').next().expect("a node's name");
         if cluster.node(name).is_none() {

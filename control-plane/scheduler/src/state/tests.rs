@@ -358,7 +358,6 @@ fn a_pod_goes_only_to_a_node_that_declares_the_features_that_it_needs() {
 
 #[test]
 fn a_topology_spread_constraint_with_an_empty_selector_counts_all_pods_of_the_namespace() {
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let spread = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}});
     let spec = json!({"topologySpreadConstraints": [spread]});
     let nodes = [node("a", "100", json!({})), node("b", "1", json!({}))];

@@ -24,7 +24,7 @@ fn is_meta(name: &str) -> bool {
 }
 
 pub(super) fn object_meta() -> TypeId {
-    Builtin::global().named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("ObjectMeta is a built-in type")
+    Builtin::newest().named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("ObjectMeta is a built-in type")
 }
 
 /// Prunes the fields that the schema does not know from an object, and returns their paths, sorted.
@@ -199,7 +199,7 @@ pub(super) fn decode_metadata(
         Malformed::Reject => None,
         Malformed::Drop => Some(metadata.clone()),
     };
-    match (decode(Builtin::global(), object_meta(), metadata, Form::Complete), whole) {
+    match (decode(Builtin::newest(), object_meta(), metadata, Form::Complete), whole) {
         (Ok(unknown), _) => Ok(unknown),
         (Err(error), None) => Err(error),
         (Err(_), Some(whole)) => {
@@ -217,7 +217,7 @@ fn field_by_field(metadata: Value) -> Value {
     let mut kept = Map::new();
     for (name, value) in fields {
         let mut one = Value::Object(Map::from_iter([(name, value)]));
-        let decoded = decode(Builtin::global(), object_meta(), &mut one, Form::Complete);
+        let decoded = decode(Builtin::newest(), object_meta(), &mut one, Form::Complete);
         if let (Ok(_), Value::Object(one)) = (decoded, one) {
             kept.extend(one);
         }

@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, go_quote};
+use features::Features;
 use serde_json::Value;
 
 use super::compiled::{Node, Types};
@@ -21,6 +22,7 @@ pub(super) fn check_defaults(
     path: &FieldPath<'_>,
     require_pruned: bool,
     root: bool,
+    features: Features,
     errors: &mut FieldErrors,
 ) {
     if !node.flags.defaults || errors.is_full() {
@@ -39,18 +41,18 @@ pub(super) fn check_defaults(
             check_unknown_type(default, schema.type_name(), &path, &mut found);
         }
         if found.is_empty() {
-            check_default(default, node, &path, require_pruned, &mut found);
+            check_default(default, node, &path, require_pruned, features, &mut found);
         }
         errors.extend(found.iter().cloned());
     }
     if let (Some(items), Some(node)) = (schema.schema("items"), &node.items) {
-        check_defaults(items, node, &path.child("items"), require_pruned, false, errors);
+        check_defaults(items, node, &path.child("items"), require_pruned, false, features, errors);
     }
     let properties = path.child("properties");
     for (name, property) in schema.properties() {
         if let Some(node) = node.property(name) {
             let path = properties.key(name);
-            check_defaults(property, node, &path, require_pruned, false, errors);
+            check_defaults(property, node, &path, require_pruned, false, features, errors);
         }
     }
 }
@@ -65,7 +67,14 @@ fn check_unknown_type(default: &Value, expected: &str, path: &FieldPath<'_>, err
     }
 }
 
-fn check_default(default: &Value, node: &Node, path: &FieldPath<'_>, require_pruned: bool, errors: &mut FieldErrors) {
+fn check_default(
+    default: &Value,
+    node: &Node,
+    path: &FieldPath<'_>,
+    require_pruned: bool,
+    features: Features,
+    errors: &mut FieldErrors,
+) {
     let mut pruned = default.clone();
     prune(&mut pruned, node);
     if require_pruned && pruned != *default {
@@ -84,7 +93,7 @@ fn check_default(default: &Value, node: &Node, path: &FieldPath<'_>, require_pru
         check::check(node, default, None, &path.to_string(), &mut found);
     }
     if found.is_empty() {
-        evaluate::evaluate_default(node, default, path, &mut found);
+        evaluate::evaluate_default(node, default, features, path, &mut found);
     }
     errors.extend(found.iter().cloned());
 }

@@ -72,7 +72,7 @@ pub(super) fn check_resource(map: &Map<String, Value>, path: &FieldPath<'_>, err
 
 fn check_metadata(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut decoded = metadata.clone();
-    if let Err(error) = decode(Builtin::global(), object_meta(), &mut decoded, Form::Complete) {
+    if let Err(error) = decode(Builtin::newest(), object_meta(), &mut decoded, Form::Complete) {
         let location = path.child("metadata");
         errors.push(FieldError::invalid(&location, metadata, error.to_string()));
         return;

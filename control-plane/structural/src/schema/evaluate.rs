@@ -9,6 +9,7 @@ use std::collections::HashMap;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, ListType};
 use cel::{Activation, Budget, ErrorKind, LIMIT_PER_OBJECT};
+use features::Features;
 use serde_json::Value;
 
 use super::compiled::{Child, Node, list_key};
@@ -58,12 +59,19 @@ struct Evaluation<'e> {
     errors: &'e mut FieldErrors,
     warnings: Vec<String>,
     budget: Budget,
+    features: Features,
 }
 
 /// Evaluates all CEL validation rules of the schema `root` on a custom resource. Returns warnings for the rules that were already violated
 /// before the update.
-pub(super) fn evaluate(root: &Node, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
-    let mut evaluation = Evaluation { errors, warnings: Vec::new(), budget: Budget::new(LIMIT_PER_OBJECT) };
+pub(super) fn evaluate(
+    root: &Node,
+    object: &Value,
+    old: Option<&Value>,
+    features: Features,
+    errors: &mut FieldErrors,
+) -> Vec<String> {
+    let mut evaluation = Evaluation { errors, warnings: Vec::new(), budget: Budget::new(LIMIT_PER_OBJECT), features };
     let here = old.map(|old| Pair { new: object, old });
     let before = RatchetState { here, above: None };
     // What remains unchecked has been reported.
@@ -73,11 +81,17 @@ pub(super) fn evaluate(root: &Node, object: &Value, old: Option<&Value>, errors:
 
 /// Evaluates all CEL validation rules on a schema's default value twice: once as on a create, without an old value, and once as on an
 /// update that leaves the value unchanged.
-pub(super) fn evaluate_default(node: &Node, value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn evaluate_default(
+    node: &Node,
+    value: &Value,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     for old in [Some(value), None] {
         let before = errors.len();
         let budget = Budget::new(LIMIT_PER_OBJECT);
-        let mut evaluation = Evaluation { errors, warnings: Vec::new(), budget };
+        let mut evaluation = Evaluation { errors, warnings: Vec::new(), budget, features };
         let _ = evaluation.value(node, value, old, RatchetState::default(), path, false);
         if errors.len() > before {
             return;
@@ -100,7 +114,7 @@ impl Evaluation<'_> {
         }
         let old = old.filter(|old| !old.is_null());
         if let Some(rules) = &node.rules {
-            for (rule, compiled) in rules.compiled(node, root) {
+            for (rule, compiled) in rules.compiled(node, root, self.features) {
                 self.rule(rule, compiled, node, value, old, before, path, root)?;
             }
         }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use cel::{Environment, ListKind, Program, Resource, Shape};
+use features::Features;
 use serde_json::Value;
 
 use super::compiled::{Additional, Check, Node, Types};
@@ -91,17 +92,22 @@ impl Rules {
 
     /// Returns each CEL rule with its compiled program, compiling the rules on the first call. `resource` says whether `node` is the schema
     /// of a whole Kubernetes object.
-    pub(crate) fn compiled(&self, node: &Node, resource: bool) -> impl Iterator<Item = (&Rule, &Compiled)> {
+    pub(crate) fn compiled(
+        &self,
+        node: &Node,
+        resource: bool,
+        features: Features,
+    ) -> impl Iterator<Item = (&Rule, &Compiled)> {
         let compiled = self.compiled.get_or_init(|| {
-            let compile = |rule| COMPILATION.with([]).time(|| compile(rule, node, resource));
+            let compile = |rule| COMPILATION.with([]).time(|| compile(rule, node, resource, features));
             self.rules.iter().map(compile).collect()
         });
         self.rules.iter().zip(compiled)
     }
 }
 
-fn compile(rule: &Rule, node: &Node, resource: bool) -> Compiled {
-    with_environment(node, resource, rule, |environment| {
+fn compile(rule: &Rule, node: &Node, resource: bool, features: Features) -> Compiled {
+    with_environment(node, resource, rule, features, |environment| {
         let Some(environment) = environment else {
             let program = Err("failed to convert to declType for CEL validation rules".to_owned());
             return Compiled { program, message: None, reads_old: false };
@@ -127,11 +133,12 @@ pub(crate) fn with_environment<T>(
     node: &Node,
     resource: bool,
     rule: &Rule,
+    features: Features,
     use_it: impl FnOnce(Option<Environment<'_>>) -> T,
 ) -> T {
     let whole = Resource(node);
     let schema: &dyn cel::Schema = if resource || node.flags.embedded { &whole } else { node };
-    use_it(Environment::for_rule(schema, rule.optional_old == Some(true)))
+    use_it(Environment::for_rule(schema, rule.optional_old == Some(true), features.version()))
 }
 
 impl cel::Schema for Node {

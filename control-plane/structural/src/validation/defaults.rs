@@ -1,6 +1,7 @@
 //! Validates the defaults in a CRD's schema, each of which must satisfy that schema.
 
 use api_machinery::{FieldErrors, FieldPath};
+use features::Features;
 
 use super::ratchet::Options;
 use crate::props::Props;
@@ -10,7 +11,7 @@ use crate::schema::Schema;
 pub(super) fn validate(schema: Props<'_>, path: &FieldPath<'_>, options: &Options, errors: &mut FieldErrors) {
     if has_defaults(schema) {
         let compiled = Schema::new(schema);
-        compiled.check_defaults(schema, path, options.require_pruned_defaults, errors);
+        compiled.check_defaults(schema, path, options.require_pruned_defaults, options.features, errors);
     }
 }
 
@@ -19,11 +20,11 @@ fn has_defaults(schema: Props<'_>) -> bool {
 }
 
 /// Returns whether any `default` in the schema has fields that the schema does not declare, and that pruning would remove.
-pub(super) fn has_unpruned(schema: Props<'_>) -> bool {
+pub(super) fn has_unpruned(schema: Props<'_>, features: Features) -> bool {
     let mut errors = FieldErrors::new();
     if has_defaults(schema) {
         let compiled = Schema::new(schema);
-        compiled.check_defaults(schema, &FieldPath::root(""), true, &mut errors);
+        compiled.check_defaults(schema, &FieldPath::root(""), true, features, &mut errors);
     }
     errors.iter().any(|error| error.detail == crate::schema::UNKNOWN_FIELDS)
 }

@@ -2,6 +2,7 @@
 
 use api_machinery::{FieldError, FieldErrors, FieldPath};
 use cel::{Checked, Schema as _};
+use features::Features;
 
 use super::internal_form;
 use crate::props::{Additional, Props};
@@ -23,9 +24,10 @@ pub(super) fn validate(
     root: &Node,
     path: &FieldPath<'_>,
     unchanged: bool,
+    features: Features,
     errors: &mut FieldErrors,
 ) {
-    let mut walk = Walk { errors, limited: !unchanged, total: 0, expensive: Vec::new() };
+    let mut walk = Walk { errors, limited: !unchanged, total: 0, expensive: Vec::new(), features };
     let location = Location { times: Some(1), unrelated: None, root: true };
     walk.schema(schema, root, path, location);
     let (total, expensive) = (walk.total, walk.expensive);
@@ -58,6 +60,7 @@ struct Walk<'a> {
     limited: bool,
     total: u64,
     expensive: Vec<(u64, String)>,
+    features: Features,
 }
 
 impl Walk<'_> {
@@ -101,7 +104,7 @@ impl Walk<'_> {
         let (rule_path, message_path) = (path.child("rule"), path.child("messageExpression"));
         let reject =
             |path: &FieldPath<'_>, detail: String| FieldError::invalid(path, internal_form::rule(given.0), detail);
-        let reads_old = with_environment(node, location.root, rule, |environment| {
+        let reads_old = with_environment(node, location.root, rule, self.features, |environment| {
             let Some(environment) = environment else {
                 let detail = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to \
                               convert structural schema to CEL declarations";

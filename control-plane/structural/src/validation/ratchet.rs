@@ -1,6 +1,7 @@
 //! The rules that an update of a CRD need not satisfy, because the old CRD did not satisfy them either.
 
 use api_machinery::{FieldErrors, FieldPath, ObjectExt, same_option};
+use features::Features;
 use serde_json::Value;
 
 use super::spec::{Spec, has_all_schemas};
@@ -27,6 +28,7 @@ pub(super) struct Options {
     /// The names of the CRD versions that already exceed the limit on selectable fields and may continue to. An empty name stands for the
     /// selectable fields that all versions share.
     pub many_selectable: Vec<String>,
+    pub features: Features,
 }
 
 fn reports_errors(check: impl FnOnce(&mut FieldErrors)) -> bool {
@@ -36,7 +38,7 @@ fn reports_errors(check: impl FnOnce(&mut FieldErrors)) -> bool {
 }
 
 impl Options {
-    pub(super) fn create() -> Options {
+    pub(super) fn create(features: Features) -> Options {
         Options {
             require_schema: true,
             require_valid_types: true,
@@ -47,13 +49,14 @@ impl Options {
             allow_invalid_authorities: true,
             unchanged: Vec::new(),
             many_selectable: Vec::new(),
+            features,
         }
     }
 
-    pub(super) fn update(object: &Value, old: &Value) -> Options {
+    pub(super) fn update(object: &Value, old: &Value, features: Features) -> Options {
         let path = FieldPath::root("");
         let before = Spec::new(old);
-        let mut options = Options::create();
+        let mut options = Options::create(features);
         options.require_schema = has_all_schemas(old);
         for old in before.schemas() {
             old.any(&mut |one| {
@@ -63,7 +66,7 @@ impl Options {
                 false
             });
             let structural = !reports_errors(|errors| structural::validate(old, &path, errors));
-            options.require_pruned_defaults &= !(structural && defaults::has_unpruned(old));
+            options.require_pruned_defaults &= !(structural && defaults::has_unpruned(old, features));
         }
         let reviews = old.list(&["spec", "conversion", "webhook", "conversionReviewVersions"]);
         let known = |review: &Value| conversion::REVIEWS.iter().any(|known| review == known);

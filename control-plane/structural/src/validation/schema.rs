@@ -55,7 +55,7 @@ pub(super) fn validate(
     }
     if found.is_empty() && schema.any(&mut |schema| !schema.rules().is_empty()) {
         let compiled = Schema::new(schema);
-        expressions::validate(schema, compiled.node(), &path, unchanged, &mut found);
+        expressions::validate(schema, compiled.node(), &path, unchanged, options.features, &mut found);
     }
     errors.extend(found.iter().cloned());
 }

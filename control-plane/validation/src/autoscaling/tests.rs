@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::check::{created, stored, updated};
 
+const AUTOSCALER: HorizontalPodAutoscaler = HorizontalPodAutoscaler { features: Features::NEWEST };
+
 fn good() -> Value {
     let target = |kind: &str, field: &str, value: Value| json!({"type": kind, field: value});
     json!({"metadata": {}, "spec": {
@@ -32,7 +34,7 @@ fn errors_with(pointer: &str, value: Option<Value>) -> Vec<String> {
         Some(value) => parent[field] = value,
         None => drop(parent.as_object_mut().expect("a map").shift_remove(field)),
     }
-    created(&HorizontalPodAutoscaler, object)
+    created(&AUTOSCALER, object)
 }
 
 /// The test cases: a JSON pointer, its new value as JSON (empty to remove it), and the expected errors.
@@ -73,7 +75,7 @@ const CHANGES: &[(&str, &str, &[&str])] = &[
 
 #[test]
 fn each_invalid_autoscaler_field_is_rejected_with_the_same_message_as_upstream() {
-    assert_eq!(created(&HorizontalPodAutoscaler, good()), [""; 0]);
+    assert_eq!(created(&AUTOSCALER, good()), [""; 0]);
     for (pointer, value, expect) in CHANGES {
         let value = serde_json::from_str(value).ok();
         assert_eq!(errors_with(pointer, value), *expect, "{pointer}");
@@ -84,7 +86,7 @@ fn each_invalid_autoscaler_field_is_rejected_with_the_same_message_as_upstream()
 fn autoscaler_may_target_a_replication_controller_without_naming_an_api_group() {
     let mut object = good();
     object["spec"]["scaleTargetRef"] = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web"});
-    assert_eq!(created(&HorizontalPodAutoscaler, object), [""; 0]);
+    assert_eq!(created(&AUTOSCALER, object), [""; 0]);
 }
 
 /// Checks that an autoscaler that was stored before a validation rule existed can still be updated, although it violates that rule.
@@ -95,9 +97,9 @@ fn autoscaler_with_an_existing_violation_can_still_be_updated() {
     old["spec"]["scaleTargetRef"]["apiVersion"] = "".into();
     let mut new = old.clone();
     new["spec"]["maxReplicas"] = 5.into();
-    assert_eq!(updated(&HorizontalPodAutoscaler, new.clone(), &old), [""; 0]);
+    assert_eq!(updated(&AUTOSCALER, new.clone(), &old), [""; 0]);
     new["spec"]["scaleTargetRef"]["kind"] = "StatefulSet".into();
-    assert_eq!(updated(&HorizontalPodAutoscaler, new, &old).len(), 1);
-    let fresh = stored(&HorizontalPodAutoscaler, good());
+    assert_eq!(updated(&AUTOSCALER, new, &old).len(), 1);
+    let fresh = stored(&AUTOSCALER, good());
     assert_eq!(fresh["spec"]["behavior"]["scaleDown"]["selectPolicy"], "Max");
 }

@@ -2,16 +2,21 @@
 
 use std::collections::HashSet;
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::checks::Errors;
 
 const OPTIONS_LIMIT: usize = 10;
 
-pub(super) fn capacity(capacity: &Value, is_shared: bool, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn capacity(
+    capacity: &Value,
+    is_shared: bool,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     let Some(policy) = capacity.field(&["requestPolicy"]) else {
         return;
     };
@@ -45,7 +50,7 @@ pub(super) fn capacity(capacity: &Value, is_shared: bool, path: &FieldPath<'_>, 
         }
         (true, Some(range)) => {
             if let Some(default) = default("validRange") {
-                self::range(range, default, most, &path.child("validRange"), errors);
+                self::range(range, default, most, features, &path.child("validRange"), errors);
             }
         }
     }
@@ -107,14 +112,21 @@ fn has_countable_bounds(range: &Value, path: &FieldPath<'_>, errors: &mut Errors
     errors.len() == before
 }
 
-fn range(range: &Value, default: Quantity, capacity: Quantity, path: &FieldPath<'_>, errors: &mut Errors) {
+fn range(
+    range: &Value,
+    default: Quantity,
+    capacity: Quantity,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     let (min_path, max_path) = (path.child("min"), path.child("max"));
     let Some(min) = amount(range, "min") else {
         let detail = "required when validRange is defined";
         errors.push(FieldError::required(&min_path, detail));
         return;
     };
-    if since(KubernetesVersion::V1_37) && !has_countable_bounds(range, path, errors) {
+    if features.since(KubernetesVersion::V1_37) && !has_countable_bounds(range, path, errors) {
         return;
     }
     let max = amount(range, "max");
@@ -173,7 +185,7 @@ mod tests {
         ] {
             let mut errors = Errors::new();
             let value = json!({"value": "8Gi", "requestPolicy": policy});
-            capacity(&value, true, &FieldPath::root("x"), &mut errors);
+            capacity(&value, true, Features::NEWEST, &FieldPath::root("x"), &mut errors);
             let found: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(found, fields, "{value}");
         }

@@ -1,6 +1,7 @@
 //! Validation of ResourceClaims and ResourceClaimTemplates.
 
 use api_machinery::{FieldPath, ObjectExt, ObjectMutExt, Timestamp};
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::requests::{claim_spec, defaults, toleration_defaults};
@@ -13,7 +14,9 @@ use crate::values::{each, get_mut};
 
 const EMPTY: &Value = &Value::Null;
 
-pub(crate) struct ResourceClaim;
+pub(crate) struct ResourceClaim {
+    pub features: Features,
+}
 
 impl RestStrategy for ResourceClaim {
     fn default(&self, object: &mut Value) {
@@ -35,7 +38,7 @@ impl RestStrategy for ResourceClaim {
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let spec = object.field(&["spec"]).unwrap_or(EMPTY);
-        claim_spec(spec, &FieldPath::root("spec"), errors);
+        claim_spec(spec, self.features, &FieldPath::root("spec"), errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
@@ -47,7 +50,9 @@ impl RestStrategy for ResourceClaim {
     }
 }
 
-pub(crate) struct ResourceClaimTemplate;
+pub(crate) struct ResourceClaimTemplate {
+    pub features: Features,
+}
 
 impl RestStrategy for ResourceClaimTemplate {
     fn default(&self, object: &mut Value) {
@@ -62,7 +67,7 @@ impl RestStrategy for ResourceClaimTemplate {
             template_metadata(metadata, &path.child("metadata"), errors);
         }
         let spec = object.field(&["spec", "spec"]).unwrap_or(EMPTY);
-        claim_spec(spec, &path.child("spec"), errors);
+        claim_spec(spec, self.features, &path.child("spec"), errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {

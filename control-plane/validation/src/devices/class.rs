@@ -2,6 +2,7 @@
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use component_helpers::is_extended_resource_name;
+use features::Features;
 use serde_json::Value;
 
 use super::configuration::{CONFIGURATIONS_LIMIT, configuration};
@@ -10,26 +11,28 @@ use super::selectors::selectors;
 use crate::RestStrategy;
 use crate::checks::Errors;
 
-pub(crate) struct DeviceClass;
+pub(crate) struct DeviceClass {
+    pub features: Features,
+}
 
 impl RestStrategy for DeviceClass {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        class_spec(object, true, errors);
+        class_spec(object, true, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         // To compile an expression takes time, and those that stay were right once.
         const SELECTORS: [&str; 2] = ["spec", "selectors"];
         let changed = object.list(&SELECTORS) != old.list(&SELECTORS);
-        class_spec(object, changed, errors);
+        class_spec(object, changed, self.features, errors);
     }
 }
 
-fn class_spec(object: &Value, with_selectors: bool, errors: &mut Errors) {
+fn class_spec(object: &Value, with_selectors: bool, features: Features, errors: &mut Errors) {
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let path = FieldPath::root("spec");
     if with_selectors {
-        selectors(spec, &path, errors);
+        selectors(spec, features, &path, errors);
     }
     let configurations = spec.list(&["config"]);
     each(configurations, CONFIGURATIONS_LIMIT, &path.child("config"), errors, configuration);
@@ -47,6 +50,8 @@ mod tests {
 
     use super::*;
     use crate::check::{created, updated};
+
+    const DEVICE_CLASS: DeviceClass = DeviceClass { features: Features::NEWEST };
 
     #[test]
     fn invalid_device_class_specs_are_rejected() {
@@ -66,10 +71,10 @@ mod tests {
                 ],
             ),
         ] {
-            assert_eq!(created(&DeviceClass, class(spec)), expected);
+            assert_eq!(created(&DEVICE_CLASS, class(spec)), expected);
         }
         let wrong = class(json!({"selectors": [{"cel": {"expression": "1 +"}}]}));
-        assert_eq!(created(&DeviceClass, wrong.clone()).len(), 1);
-        assert_eq!(updated(&DeviceClass, wrong.clone(), &wrong), [""; 0]);
+        assert_eq!(created(&DEVICE_CLASS, wrong.clone()).len(), 1);
+        assert_eq!(updated(&DEVICE_CLASS, wrong.clone(), &wrong), [""; 0]);
     }
 }

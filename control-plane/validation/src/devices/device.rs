@@ -1,8 +1,7 @@
 //! Validation of one device in a ResourceSlice.
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::attributes::{LISTS, attribute};
@@ -33,9 +32,16 @@ pub(super) fn one_term(selector: &Value, path: &FieldPath<'_>, errors: &mut Erro
 }
 
 /// Validates one device of a ResourceSlice. If `own_nodes` is set, the device itself must say from which nodes it can be used.
-pub(super) fn device(device: &Value, old: Option<&Value>, own_nodes: bool, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn device(
+    device: &Value,
+    old: Option<&Value>,
+    own_nodes: bool,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     names::label(device.text(&["name"]), &path.child("name"), errors);
-    properties(device, path, errors);
+    properties(device, features, path, errors);
     let taints = device.list(&["taints"]);
     if old.is_none_or(|old| old.list(&["taints"]) != taints) {
         each(taints, TAINTS_LIMIT, &path.child("taints"), errors, taint);
@@ -49,7 +55,7 @@ pub(super) fn device(device: &Value, old: Option<&Value>, own_nodes: bool, path:
         |set, path, errors| counters(set, "counterSet", path, errors),
     );
     if own_nodes {
-        nodes(device, path, errors);
+        nodes(device, features, path, errors);
     } else if ["nodeName", "nodeSelector", "allNodes"].iter().any(|field| device.field(&[field]).is_some()) {
         let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true \
                       in the ResourceSlice spec";
@@ -59,7 +65,7 @@ pub(super) fn device(device: &Value, old: Option<&Value>, own_nodes: bool, path:
 }
 
 /// Validates a device's attributes and capacities.
-fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn properties(device: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let map = |field: &str| device.map(&[field]).into_iter().flatten();
     let count = map("attributes").chain(map("capacity")).count();
     if count > PROPERTIES_LIMIT {
@@ -79,11 +85,11 @@ fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in ["attributes", "capacity"] {
         let path = path.child(field);
         for (name, value) in map(field) {
-            attribute_name(name, &path, errors);
+            attribute_name(name, features, &path, errors);
             let shown = shortened(name, ATTRIBUTE_BYTES);
             match field {
                 "attributes" => attribute(value, &path.key(&shown), errors),
-                _ => capacity(value, is_shared, &path.key(&shown), errors),
+                _ => capacity(value, is_shared, features, &path.key(&shown), errors),
             }
         }
     }
@@ -110,7 +116,7 @@ pub(super) fn counters(set: &Value, name: &str, path: &FieldPath<'_>, errors: &m
     }
 }
 
-fn nodes(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn nodes(device: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
                           `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
     let mut reported = Vec::new();
@@ -128,7 +134,7 @@ fn nodes(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(selector) = device.field(&["nodeSelector"]) {
         reported.push("`nodeSelector`");
         node_selector(selector, false, &path.child("nodeSelector"), errors);
-        if since(KubernetesVersion::V1_37) {
+        if features.since(KubernetesVersion::V1_37) {
             one_term(selector, &path.child("nodeSelector"), errors);
         }
     }

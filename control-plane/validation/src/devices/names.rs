@@ -1,8 +1,7 @@
 //! Validation of the names of pools, attributes and capacities.
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 
 use crate::checks::Errors;
 use crate::names;
@@ -27,7 +26,7 @@ pub(super) fn pool(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 }
 
 /// Validates the name of an attribute or a capacity: an identifier, optionally prefixed with the domain that defines it.
-pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn attribute(name: &str, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let parts: Vec<&str> = name.split('/').collect();
     match parts[..] {
         [name] => identifier(name, path, errors),
@@ -41,7 +40,7 @@ pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
                 name => identifier(name, path, errors),
             }
         }
-        _ if since(KubernetesVersion::V1_37) => {
+        _ if features.since(KubernetesVersion::V1_37) => {
             errors.push(FieldError::invalid(path, name, "must not contain more than one slash"));
         }
         _ => {}
@@ -49,8 +48,8 @@ pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 }
 
 /// Like [`attribute`], but the domain is required.
-pub(super) fn full_attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
-    attribute(name, path, errors);
+pub(super) fn full_attribute(name: &str, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+    attribute(name, features, path, errors);
     if !name.contains('/') {
         let detail = "a fully qualified name must be a domain and a name separated by a slash";
         errors.push(FieldError::invalid(path, name, detail));
@@ -94,6 +93,8 @@ mod tests {
     #[test]
     fn names_of_device_pools_and_device_attributes_are_validated() {
         type Check = fn(&str, &FieldPath<'_>, &mut Errors);
+        let attribute: Check = |name, path, errors| super::attribute(name, Features::NEWEST, path, errors);
+        let full_attribute: Check = |name, path, errors| super::full_attribute(name, Features::NEWEST, path, errors);
         for (check, name, count) in [
             (pool as Check, "node-1/gpus", 0),
             (pool, "node-1//gpus", 1),
@@ -103,7 +104,7 @@ mod tests {
             (attribute, "/model", 1),
             (attribute, "4k", 1),
             (full_attribute, "model", 1),
-            (full_attribute, "a/b/c", 0),
+            (full_attribute, "a/b/c", 1),
         ] {
             let mut errors = Errors::new();
             check(name, &FieldPath::root("x"), &mut errors);

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
+use features::Features;
 use serde_json::Value;
 
 use super::configuration::{CONFIGURATIONS_LIMIT, configuration};
@@ -48,13 +49,15 @@ pub(super) fn toleration_defaults(holder: &mut Value) {
 }
 
 /// Validates the `spec` of a ResourceClaim.
-pub(super) fn claim_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn claim_spec(spec: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("devices");
     let requested = RequestNames::of(spec);
     let list = |field: &str| spec.list(&["devices", field]);
-    each_once(list("requests"), REQUESTS_LIMIT, by("name"), &path.child("requests"), errors, request);
+    each_once(list("requests"), REQUESTS_LIMIT, by("name"), &path.child("requests"), errors, |one, path, errors| {
+        request(one, features, path, errors)
+    });
     each(list("constraints"), CONSTRAINTS_LIMIT, &path.child("constraints"), errors, |constraint, path, errors| {
-        self::constraint(constraint, &requested, path, errors)
+        self::constraint(constraint, &requested, features, path, errors)
     });
     each(list("config"), CONFIGURATIONS_LIMIT, &path.child("config"), errors, |config, path, errors| {
         requested.check_all(config, path, errors);
@@ -62,7 +65,7 @@ pub(super) fn claim_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors
     });
 }
 
-fn request(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn request(request: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     names::label(request.text(&["name"]), &path.child("name"), errors);
     let alternatives = request.list(&["firstAvailable"]);
     match (request.field(&["exactly"]), alternatives.is_empty()) {
@@ -71,7 +74,7 @@ fn request(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             let detail = format!("{ONE_OF}, but multiple fields are set");
             errors.push(FieldError::invalid(path, Value::Null, detail));
         }
-        (Some(exactly), true) => expected(exactly, &path.child("exactly"), errors),
+        (Some(exactly), true) => expected(exactly, features, &path.child("exactly"), errors),
         (None, false) => each_once(
             alternatives,
             ALTERNATIVES_LIMIT,
@@ -80,20 +83,20 @@ fn request(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             errors,
             |alternative, path, errors| {
                 names::label(alternative.text(&["name"]), &path.child("name"), errors);
-                expected(alternative, path, errors);
+                expected(alternative, features, path, errors);
             },
         ),
     }
 }
 
 /// Validates the fields of a ResourceClaim's device request that say which devices it wants, and how many.
-fn expected(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn expected(request: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let class_path = path.child("deviceClassName");
     match request.text(&["deviceClassName"]) {
         "" => errors.push(FieldError::required(&class_path, "")),
         class => names::subdomain(class, &class_path, errors),
     }
-    selectors(request, path, errors);
+    selectors(request, features, path, errors);
     let count = request.number(&["count"]).unwrap_or_default();
     let count_path = path.child("count");
     match request.text(&["allocationMode"]) {
@@ -111,11 +114,17 @@ fn expected(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     tolerations(request, path, errors);
 }
 
-fn constraint(constraint: &Value, requested: &RequestNames<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
+fn constraint(
+    constraint: &Value,
+    requested: &RequestNames<'_>,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     requested.check_all(constraint, path, errors);
     for field in ["matchAttribute", "distinctAttribute"] {
         if let Some(name) = constraint.field(&[field]).and_then(Value::as_str) {
-            super::names::full_attribute(name, &path.child(field), errors);
+            super::names::full_attribute(name, features, &path.child(field), errors);
             return;
         }
     }

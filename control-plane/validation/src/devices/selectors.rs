@@ -1,9 +1,8 @@
 //! Validation of CEL device selectors. They are compiled to find errors and to estimate their cost.
 
-use std::sync::LazyLock;
-
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use cel::{Environment, Type};
+use features::Features;
 use serde_json::Value;
 
 use super::each;
@@ -16,15 +15,13 @@ const EXPRESSION_BYTES: usize = 10 << 10;
 /// The limit on the estimated worst-case cost of evaluating a CEL device selector on one device.
 const COST_LIMIT: u64 = 1_000_000;
 
-static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
-
-pub(super) fn selectors(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn selectors(holder: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("selectors");
     let list = holder.list(&["selectors"]);
-    each(list, SELECTORS_LIMIT, &path, errors, selector);
+    each(list, SELECTORS_LIMIT, &path, errors, |one, path, errors| selector(one, features, path, errors));
 }
 
-fn selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn selector(selector: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("cel");
     let Some(cel) = selector.field(&["cel"]) else {
         errors.push(FieldError::required(&path, ""));
@@ -36,7 +33,7 @@ fn selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         errors.push(FieldError::too_long(&path, EXPRESSION_BYTES));
         return;
     }
-    match cost(expression) {
+    match cost(expression, features) {
         Ok(cost) if cost > COST_LIMIT => {
             let detail = "too complex, exceeds cost limit";
             errors.push(FieldError::forbidden(&path, detail));
@@ -46,8 +43,8 @@ fn selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 }
 
 /// Compiles the CEL expression of a device selector, and returns its estimated worst-case cost.
-fn cost(expression: &str) -> Result<u64, CompileError> {
-    let checked = ENVIRONMENT.check(expression);
+fn cost(expression: &str, features: Features) -> Result<u64, CompileError> {
+    let checked = Environment::device(features.version()).check(expression);
     let checked = checked.map_err(|issues| CompileError::Invalid(format!("compilation failed: {issues}")))?;
     let output = checked.output();
     // Of an attribute nobody knows the type before there is a device.
@@ -66,7 +63,7 @@ mod tests {
 
     #[track_caller]
     fn check(expression: &str, expected: &str) {
-        let outcome = cost(expression).map(|cost| cost > COST_LIMIT);
+        let outcome = cost(expression, Features::NEWEST).map(|cost| cost > COST_LIMIT);
         let text = match &outcome {
             Ok(false) => "",
             Ok(true) => "too complex",

@@ -1,6 +1,7 @@
 //! Validation of ResourceSlices, in which a driver publishes devices for one node or for several.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, Timestamp, format_time, go_quote};
+use features::Features;
 use serde_json::{Value, json};
 
 use super::device::{counters, device, one_term};
@@ -16,7 +17,9 @@ const DEVICES_LIMIT: usize = 128;
 const ADVANCED_DEVICES_LIMIT: usize = 64;
 const COUNTER_SETS_LIMIT: usize = 8;
 
-pub(crate) struct ResourceSlice;
+pub(crate) struct ResourceSlice {
+    pub features: Features,
+}
 
 impl RestStrategy for ResourceSlice {
     fn default(&self, object: &mut Value) {
@@ -30,11 +33,11 @@ impl RestStrategy for ResourceSlice {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        slice(object, None, errors);
+        slice(object, None, self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        slice(object, Some(old), errors);
+        slice(object, Some(old), self.features, errors);
     }
 
     fn warnings(&self, object: &Value, _: Option<&Value>) -> Vec<String> {
@@ -50,7 +53,7 @@ impl RestStrategy for ResourceSlice {
     }
 }
 
-fn slice(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn slice(object: &Value, old: Option<&Value>, features: Features, errors: &mut Errors) {
     let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
     let path = FieldPath::root("spec");
     names::driver(spec.text(&["driver"]), &path.child("driver"), errors);
@@ -76,7 +79,7 @@ fn slice(object: &Value, old: Option<&Value>, errors: &mut Errors) {
     let before = old.map_or(&[][..], |old| old.list(&["spec", "devices"]));
     let check = |device: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
         let old = before.iter().find(|old| old["name"] == device["name"]);
-        self::device(device, old, own_nodes, path, errors);
+        self::device(device, old, own_nodes, features, path, errors);
     };
     each_once(devices, most, by("name"), &path.child("devices"), errors, check);
     let path = path.child("sharedCounters");
@@ -154,6 +157,8 @@ mod tests {
     use super::*;
     use crate::check::{created, stored, updated};
 
+    const RESOURCE_SLICE: ResourceSlice = ResourceSlice { features: Features::NEWEST };
+
     fn slice(change: Value) -> Value {
         let mut slice = json!({"spec": {"driver": "d", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1},
             "devices": [{"name": "gpu"}]}});
@@ -188,10 +193,10 @@ mod tests {
                 vec!["spec.sharedCounters[0].counters: Required value".to_owned()],
             ),
         ] {
-            assert_eq!(created(&ResourceSlice, slice(change)), expected);
+            assert_eq!(created(&RESOURCE_SLICE, slice(change)), expected);
         }
         assert_eq!(
-            updated(&ResourceSlice, slice(json!({"nodeName": "m"})), &slice(json!({}))),
+            updated(&RESOURCE_SLICE, slice(json!({"nodeName": "m"})), &slice(json!({}))),
             ["spec.nodeName: Invalid value: \"m\": field is immutable"]
         );
     }
@@ -199,7 +204,7 @@ mod tests {
     #[test]
     fn device_taints_are_stamped_with_the_time_at_which_they_are_added() {
         let device = json!({"name": "a", "taints": [{"key": "k", "effect": "None"}]});
-        let slice = stored(&ResourceSlice, slice(json!({"devices": [device]})));
+        let slice = stored(&RESOURCE_SLICE, slice(json!({"devices": [device]})));
         let device = &slice["spec"]["devices"][0];
         assert!(device["taints"][0]["timeAdded"].is_string());
     }

@@ -1,6 +1,7 @@
 //! Validation of a Job's spec except its selector, also used for CronJobs: counts, completion mode, policies and restart policy.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
+use features::Features;
 use serde_json::Value;
 
 use super::{HIGH_PARALLELISM, MANY_COMPLETIONS, failure_policy, success_policy};
@@ -14,7 +15,7 @@ const INDEXED_LIMIT: i64 = 100_000;
 const MANAGED_BY_LIMIT: usize = 63;
 
 /// Validates a Job's spec, except its selector. `old` is the spec before an update.
-pub(crate) fn check(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(crate) fn check(spec: &Value, old: Option<&Value>, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in [
         "parallelism",
         "completions",
@@ -52,7 +53,7 @@ pub(crate) fn check(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, err
     let (template, template_path) = (spec.field(&["template"]), path.child("template"));
     let template = template.unwrap_or(&Value::Null);
     let old = old.and_then(|old| old.field(&["template"]));
-    pod_checks::template(template, old, &template_path, errors);
+    pod_checks::template(template, old, features, &template_path, errors);
     restart_policy(spec, path, errors);
 }
 

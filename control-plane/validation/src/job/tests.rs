@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::check::{created, stored, updated};
 
+const JOB: Job = Job { features: Features::NEWEST };
+
 fn plain() -> Value {
     json!({"metadata": {"name": "j", "uid": "u-1"}, "spec": {"template": {"spec": {
         "restartPolicy": "Never", "containers": [{"name": "a", "image": "i"}]}}}})
@@ -45,15 +47,15 @@ fn with(mut object: Value, pointer: &str, value: &str) -> Value {
 
 #[test]
 fn a_new_job_gets_a_generated_selector_and_matching_labels() {
-    let kept = stored(&Job, plain());
+    let kept = stored(&JOB, plain());
     assert_eq!(kept["spec"]["selector"], json!({"matchLabels": {UID: "u-1"}}));
     let labels = &kept["spec"]["template"]["metadata"]["labels"];
     assert_eq!(labels["job-name"], "j");
     assert_eq!(&kept["metadata"]["labels"], labels);
     let spec = &kept["spec"];
     assert_eq!((&spec["completions"], &spec["parallelism"], &spec["backoffLimit"]), (&json!(1), &json!(1), &json!(6)));
-    assert_eq!(created(&Job, plain()), [""; 0]);
-    let unfit = stored(&Job, with(plain(), "/metadata/name", "\"Not Valid!\""));
+    assert_eq!(created(&JOB, plain()), [""; 0]);
+    let unfit = stored(&JOB, with(plain(), "/metadata/name", "\"Not Valid!\""));
     assert_eq!(unfit.labels(), None);
 }
 
@@ -88,14 +90,14 @@ const INVALID_CASES: &[(&str, &str, &[&str])] = &[
 
 #[test]
 fn each_invalid_job_field_is_rejected_with_the_same_message_as_upstream() {
-    assert_eq!(created(&Job, indexed()), [""; 0]);
+    assert_eq!(created(&JOB, indexed()), [""; 0]);
     for (pointer, value, expect) in INVALID_CASES {
         let job = with(indexed(), pointer, value);
-        assert_eq!(created(&Job, job), *expect, "{pointer}");
+        assert_eq!(created(&JOB, job), *expect, "{pointer}");
     }
     let endless = with(plain(), "/spec/template/spec/restartPolicy", "\"Always\"");
     assert_eq!(
-        created(&Job, endless),
+        created(&JOB, endless),
         ["spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""]
     );
 }
@@ -105,8 +107,8 @@ fn job_template_can_change_only_while_the_job_has_no_pods() {
     let image = "/spec/template/spec/containers/0/image";
     let resources = "/spec/template/spec/containers/0/resources";
     let selector = "/spec/template/spec/nodeSelector";
-    let suspended = with(stored(&Job, plain()), "/spec/suspend", "true");
-    let running = with(stored(&Job, plain()), "/spec/suspend", "false");
+    let suspended = with(stored(&JOB, plain()), "/spec/suspend", "true");
+    let running = with(stored(&JOB, plain()), "/spec/suspend", "false");
     for (old, pointer, value, expect) in [
         (&suspended, image, "\"other\"", "spec.template.spec: "),
         (&suspended, resources, "{\"requests\":{\"cpu\":\"1\"}}", ""),
@@ -115,7 +117,7 @@ fn job_template_can_change_only_while_the_job_has_no_pods() {
         (&running, "/spec/parallelism", "3", ""),
         (&running, "/spec/completions", "3", "spec.completions: "),
     ] {
-        let errors = updated(&Job, with(old.clone(), pointer, value), old);
+        let errors = updated(&JOB, with(old.clone(), pointer, value), old);
         let reported = errors.first().map_or("", String::as_str);
         assert!(reported.starts_with(expect) && reported.is_empty() == expect.is_empty(), "{pointer}: {errors:?}");
     }
@@ -170,7 +172,7 @@ fn job_complete_and_failed_conditions_need_their_interim_condition_and_cannot_be
         ),
     ] {
         let mut errors = Errors::new();
-        Job.validate_status_update(new, old, &mut errors);
+        JOB.validate_status_update(new, old, &mut errors);
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let expect: Vec<&str> = [expect].into_iter().filter(|e| !e.is_empty()).collect();
         assert_eq!(errors, expect);

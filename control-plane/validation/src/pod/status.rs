@@ -6,9 +6,8 @@ mod devices;
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::addresses::{ip_warning, legacy_ip, parse_ip};
@@ -25,11 +24,11 @@ const CLAIM_STATUSES: [&str; 3] =
 const NEGATIVE: &str = "must be a non-negative integer";
 
 /// Fills in the status fields that node agents may omit, such as `qosClass` and the observed generations, from the old status.
-pub(super) fn complete(pod: &mut Value, old: &Value) {
+pub(super) fn complete(pod: &mut Value, old: &Value, features: Features) {
     addresses(pod);
     for field in ["qosClass", GENERATION].into_iter().chain(CLAIM_STATUSES) {
         if let Some(value) = old.field(&["status", field])
-            && (!CLAIM_STATUSES.contains(&field) || since(KubernetesVersion::V1_37))
+            && (!CLAIM_STATUSES.contains(&field) || features.since(KubernetesVersion::V1_37))
         {
             pod.set_default(&["status", field], value.clone());
         }
@@ -64,7 +63,7 @@ fn addresses(pod: &mut Value) {
     }
 }
 
-pub(super) fn check(pod: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn check(pod: &Value, old: &Value, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("status");
     let status = pod.field(&["status"]).unwrap_or(&Value::Null);
     conditions(status, &path.child("conditions"), errors);
@@ -88,7 +87,7 @@ pub(super) fn check(pod: &Value, old: &Value, errors: &mut Errors) {
         errors.push(FieldError::invalid(&first_path.child("ip"), first, detail));
     }
     ips(pod, old, "hostIPs", &path, errors);
-    containers::users(pod, status, &path, errors);
+    containers::users(pod, status, features, &path, errors);
     devices::health(pod, status, &path, errors);
 }
 
@@ -184,7 +183,7 @@ mod tests {
             (vec!["web"], "status.podIPs[0]: must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"),
         ] {
             let mut errors = Errors::new();
-            check(&status(&ips), &json!({}), &mut errors);
+            check(&status(&ips), &json!({}), Features::NEWEST, &mut errors);
             let texts: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.field, error.detail)).collect();
             assert_eq!(texts.concat(), expect, "{ips:?}");
         }
@@ -197,7 +196,7 @@ mod tests {
             json!({"status": {"conditions": generations.map(condition)}})
         };
         let mut new = pod([0, 7]);
-        complete(&mut new, &pod([3, 4]));
+        complete(&mut new, &pod([3, 4]), Features::NEWEST);
         assert_eq!(new, pod([3, 7]));
     }
 }

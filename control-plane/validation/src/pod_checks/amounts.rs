@@ -127,6 +127,7 @@ fn claims(pod_context: &PodContext<'_>, resources: &Value, list: &FieldPath<'_>,
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
 
     use super::*;
@@ -134,7 +135,7 @@ mod tests {
     #[test]
     fn resource_requests_and_limits_must_be_consistent() {
         let holder = json!({"spec": {"resourceClaims": [{"name": "gpu"}]}});
-        let pod_context = PodContext::of(&holder, true, None);
+        let pod_context = PodContext::of(&holder, true, None, Features::NEWEST);
         for (resources, expect) in [
             (json!({"limits": {"cpu": "1"}, "requests": {"cpu": "500m"}}), ""),
             (

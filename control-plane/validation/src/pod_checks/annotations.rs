@@ -4,6 +4,7 @@
 //! it after the pod is created.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, TOTAL_ANNOTATION_SIZE_LIMIT, parse_json, qualified_name_errors};
+use features::{Features, Gate};
 use serde_json::{Map, Value};
 
 use super::profiles::{self, APP_ARMOR};
@@ -27,7 +28,7 @@ pub(super) fn annotation_keys(holder: &Value, path: &FieldPath<'_>, errors: &mut
 }
 
 /// Validates the annotations that have a meaning to Kubernetes on a pod or pod template, such as the mirror pod annotation.
-pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn check(holder: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     if holder.annotations().is_none() {
         return;
     }
@@ -46,9 +47,8 @@ pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             Err(error) => errors.push(FieldError::invalid(path, TOLERATIONS, error.0)),
         }
     }
-    if let Some(cost) = holder
-        .annotation(DELETION_COST)
-        .filter(|cost| !is_cost(cost) && features::enabled(features::Gate::PodDeletionCost))
+    if let Some(cost) =
+        holder.annotation(DELETION_COST).filter(|cost| !is_cost(cost) && features.enabled(Gate::PodDeletionCost))
     {
         let detail = "must be a 32bit integer";
         errors.push(FieldError::invalid(&path.key(DELETION_COST), cost, detail));
@@ -63,7 +63,7 @@ fn is_cost(text: &str) -> bool {
 }
 
 /// Checks that the immutable annotations are unchanged. It applies to every update of a pod, including through `/status`.
-pub(crate) fn check_update(pod: &Value, old: &Value, errors: &mut Errors) {
+pub(crate) fn check_update(pod: &Value, old: &Value, features: Features, errors: &mut Errors) {
     let none = Map::new();
     let new = pod.annotations().unwrap_or(&none);
     let old = old.annotations().unwrap_or(&none);
@@ -80,7 +80,7 @@ pub(crate) fn check_update(pod: &Value, old: &Value, errors: &mut Errors) {
             errors.push(FieldError::forbidden(&path.key(key), format!("may not add {what}")));
         }
     }
-    check(pod, &path, errors);
+    check(pod, features, &path, errors);
 }
 
 /// Returns the phrase by which upstream's error messages refer to the immutable annotation `key`, or `None` if that annotation is mutable.
@@ -99,10 +99,12 @@ mod tests {
     use crate::RestStrategy;
     use crate::pod::Pod;
 
+    const POD: Pod = Pod { features: Features::NEWEST };
+
     fn pod(annotations: Value) -> Value {
         let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
         let mut pod = json!({"metadata": {"name": "p", "annotations": annotations}, "spec": spec});
-        Pod.default(&mut pod);
+        POD.default(&mut pod);
         pod
     }
 
@@ -112,7 +114,7 @@ mod tests {
         let ways: [fn(&Pod, &Value, &Value, &mut Errors); 2] = [Pod::validate_update, Pod::validate_status_update];
         for validate in ways {
             let mut errors = Errors::new();
-            validate(&Pod, &new, &old, &mut errors);
+            validate(&POD, &new, &old, &mut errors);
             let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
             assert_eq!(errors, expect, "{new} {old}");
         }
@@ -137,10 +139,10 @@ mod tests {
         let mut errors = Errors::new();
         let path = FieldPath::root("a");
         let mut pod = pod(json!({MIRROR: "a"}));
-        check(&pod, &path, &mut errors);
+        check(&pod, Features::NEWEST, &path, &mut errors);
         assert_eq!(errors.len(), 0);
         pod["spec"]["nodeName"] = "".into();
-        check(&pod, &path, &mut errors);
+        check(&pod, Features::NEWEST, &path, &mut errors);
         assert_eq!(
             errors[0].to_string(),
             "a[kubernetes.io/config.mirror]: Invalid value: \"a\": must set spec.nodeName if mirror pod annotation is set"
@@ -163,7 +165,7 @@ mod tests {
         ] {
             let pod = json!({"metadata": {"annotations": {key: value}}});
             let mut errors = Errors::new();
-            check(&pod, &FieldPath::root("a"), &mut errors);
+            check(&pod, Features::NEWEST, &FieldPath::root("a"), &mut errors);
             let details: Vec<&str> = errors.iter().map(|error| error.detail.as_str()).collect();
             assert_eq!(details.concat(), expect, "{pod}");
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use api_machinery::{FieldPath, ObjectExt};
+use features::Features;
 use serde_json::Value;
 
 /// The pod or pod template that is being validated, with the data that the checks of its spec share.
@@ -19,10 +20,11 @@ pub(super) struct PodContext<'s> {
     pub volumes: HashMap<&'s str, &'s Value>,
     /// The names of the claims in the spec's `resourceClaims`.
     pub claims: BTreeSet<&'s str>,
+    pub features: Features,
 }
 
 impl<'s> PodContext<'s> {
-    pub fn of(holder: &'s Value, is_pod: bool, old: Option<&'s Value>) -> Self {
+    pub fn of(holder: &'s Value, is_pod: bool, old: Option<&'s Value>, features: Features) -> Self {
         let spec = holder.field(&["spec"]).unwrap_or(&Value::Null);
         let claims = spec.list(&["resourceClaims"]).iter();
         let claims = claims.map(|claim| claim.text(&["name"]));
@@ -33,6 +35,7 @@ impl<'s> PodContext<'s> {
             old: old.and_then(|old| old.field(&["spec"])),
             volumes: HashMap::new(),
             claims: claims.filter(|name| !name.is_empty()).collect(),
+            features,
         }
     }
 

@@ -172,6 +172,7 @@ fn reject(path: &FieldPath<'_>, value: &str, detail: &str, errors: &mut Errors) 
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
 
     use super::*;
@@ -180,7 +181,7 @@ mod tests {
     fn volume_mounts_must_name_an_existing_volume_and_have_distinct_paths() {
         let holder = json!({"spec": {}});
         let volumes = json!([{"name": "files", "emptyDir": {}}, {"name": "disk", "persistentVolumeClaim": {}}]);
-        let mut pod_context = PodContext::of(&holder, true, None);
+        let mut pod_context = PodContext::of(&holder, true, None, Features::NEWEST);
         let named = volumes.as_array().into_iter().flatten();
         pod_context.volumes = named.map(|volume| (volume.text(&["name"]), volume)).collect();
         let mount = |more: Value| {

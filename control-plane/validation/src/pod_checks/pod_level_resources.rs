@@ -69,6 +69,7 @@ fn containers_fit(pod_context: &PodContext<'_>, resources: &Value, path: &FieldP
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
 
     use super::*;
@@ -79,7 +80,7 @@ mod tests {
             "resources": {"limits": {"cpu": "1"}, "requests": {"cpu": "1"}},
             "containers": [{"name": "c", "resources": {"limits": {"cpu": "3"}, "requests": {"cpu": "2"}}}]}});
         let mut errors = Errors::new();
-        let pod_context = PodContext::of(&pod, true, None);
+        let pod_context = PodContext::of(&pod, true, None, Features::NEWEST);
         check(&pod_context, &FieldPath::root("spec.resources"), &mut errors);
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(

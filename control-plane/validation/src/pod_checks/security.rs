@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
 use features::{Gate, KubernetesVersion};
 use serde_json::Value;
@@ -51,7 +50,7 @@ pub(super) fn of_pod(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors:
     one_of_if_set(context, "supplementalGroupsPolicy", &["Merge", "Strict"], path, errors);
     // Without the gate, an object that already has a policy must remain updatable.
     let old = pod_context.old.and_then(|old| old.field(&["securityContext", "seLinuxChangePolicy"]));
-    let policies: &[&str] = if old.is_some() || features::enabled(Gate::SELinuxMount) {
+    let policies: &[&str] = if old.is_some() || pod_context.features.enabled(Gate::SELinuxMount) {
         &["MountOption", "Recursive"]
     } else {
         &["Recursive"]
@@ -128,7 +127,7 @@ fn namespace(name: &str) -> Option<&'static str> {
 /// that combination.
 fn keeps_sys_admin(pod_context: &PodContext<'_>) -> bool {
     let mut found = false;
-    if let Some(old) = pod_context.old.filter(|_| since(KubernetesVersion::V1_37)) {
+    if let Some(old) = pod_context.old.filter(|_| pod_context.features.since(KubernetesVersion::V1_37)) {
         each_container(old, &FieldPath::root("spec"), |container, _| {
             let context = &container["securityContext"];
             let mut added = context.list(&["capabilities", "add"]).iter();
@@ -186,13 +185,14 @@ pub(super) fn own_users(pod_context: &PodContext<'_>, path: &FieldPath<'_>, erro
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
 
     use super::*;
 
     fn pod(spec: Value) -> Vec<String> {
         let holder = json!({"spec": spec});
-        let pod_context = PodContext::of(&holder, true, None);
+        let pod_context = PodContext::of(&holder, true, None, Features::NEWEST);
         let mut errors = Errors::new();
         of_pod(&pod_context, &FieldPath::root("context"), &mut errors);
         own_users(&pod_context, &FieldPath::root("spec"), &mut errors);
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn invalid_container_security_contexts_are_rejected() {
         let holder = json!({"spec": {}});
-        let pod_context = PodContext::of(&holder, true, None);
+        let pod_context = PodContext::of(&holder, true, None, Features::NEWEST);
         for (context, expect) in [
             (json!({"privileged": true, "allowPrivilegeEscalation": true}), ""),
             (

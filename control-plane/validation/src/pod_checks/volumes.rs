@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, dns_subdomain_errors, go_quote};
 use features::KubernetesVersion;
 use serde_json::Value;
@@ -162,7 +161,7 @@ fn one(
         "ephemeral" => ephemeral(pod_context, volume, source, volume_path, errors),
         "image" => {
             // Earlier versions accept a template without it.
-            if pod_context.is_pod || since(KubernetesVersion::V1_37) {
+            if pod_context.is_pod || pod_context.features.since(KubernetesVersion::V1_37) {
                 required("reference");
             }
             pull_policy(source, "pullPolicy", &path, errors);

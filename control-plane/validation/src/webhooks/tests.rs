@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 use crate::check::{created, stored, updated};
 
-const VALIDATING: Webhooks = Webhooks { mutating: false };
+const VALIDATING: Webhooks = Webhooks { mutating: false, features: Features::NEWEST };
 
 fn configuration(changes: &Value) -> Value {
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
@@ -22,14 +22,16 @@ fn configuration(changes: &Value) -> Value {
 #[track_caller]
 fn check(changes: &Value, expect: &[&str]) {
     let expect: Vec<String> = expect.iter().map(|e| format!("webhooks[0].{e}")).collect();
-    let found = created(&Webhooks { mutating: true }, configuration(changes));
+    let found = created(&Webhooks { mutating: true, features: Features::NEWEST }, configuration(changes));
     assert_eq!(found, expect, "{changes}");
 }
 
 #[test]
 fn webhook_defaults_are_applied() {
-    let kept =
-        stored(&Webhooks { mutating: true }, json!({"webhooks": [{"rules": [{}], "clientConfig": {"service": {}}}]}));
+    let kept = stored(
+        &Webhooks { mutating: true, features: Features::NEWEST },
+        json!({"webhooks": [{"rules": [{}], "clientConfig": {"service": {}}}]}),
+    );
     let webhook = &kept["webhooks"][0];
     assert_eq!((&webhook["timeoutSeconds"], &webhook["rules"][0]["scope"]), (&json!(10), &json!("*")));
     assert_eq!(webhook["clientConfig"]["service"]["port"], 443);

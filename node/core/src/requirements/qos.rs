@@ -1,9 +1,10 @@
 //! Computes a pod's QoS class, which the API shows and which determines its parent cgroup, and the OOM score adjustment of its containers.
 //! It does no I/O.
 
-use component_helpers::{QosClass, pod_qos};
+use component_helpers::{QosClass, compute_pod_qos, pod_qos};
 use corev1_helpers::TypedPod;
 use corev1_helpers::quantity::value;
+use features::Features;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::request;
@@ -15,7 +16,13 @@ const LAST: i64 = -997;
 
 /// Returns the pod's QoS class, which the API shows and which decides the pod's cgroup parent.
 pub fn qos_class(pod: &Pod) -> QosClass {
-    pod_qos(&TypedPod::defaulted(pod))
+    // The features matter only without a class in the status. The API server sets it for its pods, and the agent for static pods.
+    pod_qos(&TypedPod::defaulted(pod), Features::NEWEST)
+}
+
+/// Computes the QoS class of a pod that the API server has not created.
+pub fn compute_qos_class(pod: &Pod, features: Features) -> QosClass {
+    compute_pod_qos(&TypedPod::defaulted(pod), features)
 }
 
 /// Returns the container's OOM score adjustment, which sets how readily the kernel kills it when memory runs out.

@@ -17,6 +17,8 @@ pub struct Throttling {
     /// The node's memory in bytes, minus the reserved memory. It is used as the memory limit when `memory.high` is computed for a container
     /// that has no limit.
     pub node_bytes: u64,
+    /// Whether the feature gate `MemoryQoS` is on. Otherwise nothing is throttled, and earlier values are reset.
+    pub is_enabled: bool,
 }
 
 impl Throttling {
@@ -43,7 +45,7 @@ impl Throttling {
     fn between(self, request: u64, limit: u64) -> Option<u64> {
         let above = (limit.checked_sub(request)? as f64 * self.factor) as u64;
         let high = request.saturating_add(above) / PAGE_BYTES * PAGE_BYTES;
-        (high > request).then_some(high)
+        (self.is_enabled && high > request).then_some(high)
     }
 }
 
@@ -57,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_memory_throttling_threshold_is_between_the_request_and_the_limit() {
-        let throttling = Throttling { factor: 0.5, node_bytes: 100 << 20 };
+        let throttling = Throttling { factor: 0.5, node_bytes: 100 << 20, is_enabled: true };
         let both = |request, limit| json!({"requests": {"memory": request}, "limits": {"memory": limit}});
         for (of_container, of_pod, expected) in [
             (both("10Mi", "20Mi"), json!(null), [Some(15), None]),

@@ -6,6 +6,7 @@ mod offline;
 
 use std::collections::BTreeSet;
 
+use features::Features;
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
@@ -15,7 +16,7 @@ use node_io::retrying_watch;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
-use super::model::{Key, Service, ServiceInfo, SliceInfo};
+use super::model::{Key, Service, ServiceInfo, SliceInfo, drop_disabled_fields};
 use super::state::ServiceState;
 use crate::watch_failures::warn_once;
 
@@ -78,11 +79,12 @@ impl Progress {
 
 impl ServiceCache {
     /// Lists and watches Services and EndpointSlices forever.
-    pub(crate) async fn watch(&self, client: kube::Client) {
+    pub(crate) async fn watch(&self, client: kube::Client, features: Features) {
         let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Service>(&());
         let report = || warn_once!("Services or EndpointSlices");
         let services = kube::Api::<Service>::all_with(client.clone(), &kind);
         let services = retrying_watch(services, watcher::Config::default(), report());
+        let services = services.map(|event| event.modify(|service| drop_disabled_fields(service, features)));
         let slices = kube::Api::<EndpointSlice>::all(client);
         let slices = retrying_watch(slices, watcher::Config::default(), report());
         tokio::join!(watch_resource(self, services, Services), watch_resource(self, slices, Slices));
@@ -311,6 +313,7 @@ fn replace<F: Watched>(state: &mut ServiceState, listing: Vec<F::Info>) -> bool 
 
 #[cfg(test)]
 mod tests {
+    use features::Gate;
     use serde_json::json;
 
     use super::*;
@@ -334,6 +337,16 @@ mod tests {
             watch_resource(&cache, futures::stream::iter([event]), Slices).await;
             let names = |keys: BTreeSet<Key>| keys.into_iter().map(|key| key.1).collect::<Vec<_>>().join(" ");
             assert_eq!(cache.take_changed().map(names).as_deref(), expect);
+        }
+    }
+
+    #[test]
+    fn external_ips_are_ignored_if_their_feature_gate_is_off() {
+        for (is_on, expected) in [(true, 1), (false, 0)] {
+            let service = json!({"metadata": {"namespace": "ns", "name": "a"}, "spec": {"externalIPs": ["192.0.2.1"]}});
+            let mut service: Service = serde_json::from_value(service).expect("a Service");
+            drop_disabled_fields(&mut service, Features::NEWEST.with(Gate::AllowServiceExternalIPs, is_on));
+            assert_eq!(Services::info(&service).expect("it has a name").external_ips.len(), expected);
         }
     }
 }

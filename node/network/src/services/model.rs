@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use features::{Features, Gate};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerStatus, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
@@ -16,6 +17,13 @@ use super::local::Selection;
 
 /// A Service without the fields that the node does not need, so that a parse error in those fields cannot stop the node.
 pub type Service = Object<ServiceSpec, ServiceStatus>;
+
+/// Removes the fields of a Service that the node must ignore because their feature gate is off.
+pub(super) fn drop_disabled_fields(service: &mut Service, features: Features) {
+    if !features.enabled(Gate::AllowServiceExternalIPs) {
+        service.spec.external_ips = None;
+    }
+}
 
 /// The fields of a Service's status that say how it is reached: the load balancer status and the conditions.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -238,8 +246,6 @@ impl ServiceInfo {
         let labels = metadata.labels.as_ref();
         let external_local = local(&spec.external_traffic_policy);
         let health_check = spec.health_check_node_port.filter(|_| kind == "LoadBalancer" && external_local);
-        let external_ips = spec.external_ips.iter();
-        let external_ips = external_ips.filter(|_| features::enabled(features::Gate::AllowServiceExternalIPs));
         Some(ServiceInfo {
             namespace: metadata.namespace.clone()?,
             name: metadata.name.clone()?,
@@ -247,7 +253,7 @@ impl ServiceInfo {
             cluster_ips: if external { Vec::new() } else { cluster_ips },
             external_name: if external { spec.external_name.clone() } else { None },
             ports: compact(spec.ports.iter().flatten().filter_map(service_port)),
-            external_ips: addresses(external_ips.flatten()),
+            external_ips: addresses(spec.external_ips.iter().flatten()),
             load_balancer_ips,
             granted_ports: service.status.as_ref().and_then(ServiceStatus::granted_ports),
             at_node_addresses: is_at_node_addresses(service),

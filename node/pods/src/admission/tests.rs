@@ -1,5 +1,6 @@
 //! Table-driven tests of pod admission: each case gives a pod and the node's state, and expects a reason and a message.
 
+use features::Features;
 use node_core::sysctls::UnsafeSysctls;
 use serde_json::{Value, json};
 
@@ -32,7 +33,7 @@ fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
             ..Default::default()
         },
         app_armor: features,
-        sysctls: &Allowlist::new("6.1.0-18", &"net.core.*,kernel.msgmax".parse().expect("names")),
+        sysctls: &Allowlist::new("6.1.0-18", &"net.core.*,kernel.msgmax".parse().expect("names"), Features::NEWEST),
     };
     let found = match admit(pod, &attributes) {
         Ok(()) => "taken".to_string(),
@@ -166,7 +167,7 @@ fn only_safe_and_allowlisted_sysctls_are_admitted() {
         &refused("\"net.core.somaxconn\" not allowed with host Net enabled"),
     );
     check(on_host("kernel.msgmax", "hostIPC"), &refused("\"kernel.msgmax\" not allowed with host IPC enabled"));
-    let old = Allowlist::new("4.4.0", &UnsafeSysctls::default());
+    let old = Allowlist::new("4.4.0", &UnsafeSysctls::default(), Features::NEWEST);
     let text = format!("{old:?}");
     assert!(text.contains("ip_local_reserved_ports") && !text.contains("tcp_keepalive_time"));
 }
@@ -210,7 +211,7 @@ fn preempted(priority: i32, bytes: u64) -> String {
         ],
         runtime_features: &RuntimeFeatures::default(),
         app_armor: false,
-        sysctls: &Allowlist::new("6.1.0", &UnsafeSysctls::default()),
+        sysctls: &Allowlist::new("6.1.0", &UnsafeSysctls::default(), Features::NEWEST),
     };
     let pod = with("new", priority, asks(bytes));
     match admit(&pod, &attributes).and_then(|()| preemption::victims(&pod, &attributes)) {

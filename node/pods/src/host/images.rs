@@ -1,7 +1,7 @@
 //! Pulls the images that a container needs: the image that it runs, and the images that it mounts as volumes.
 
 use dyn_async::dyn_async;
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -34,15 +34,15 @@ impl ServiceAccounts for HostLauncher {
 
 /// Returns whether the Event about missing image pull Secrets is recorded only after a failed pull, as it is since Kubernetes 1.37.
 /// Otherwise it is recorded at each start of a container.
-fn warns_after_failed_pulls() -> bool {
-    features::current().version() >= KubernetesVersion::V1_37
+fn warns_after_failed_pulls(features: Features) -> bool {
+    features.since(KubernetesVersion::V1_37)
 }
 
 impl HostLauncher {
     pub(super) async fn pull_all(&self, launch: &Launch<'_>, backoff: &mut PullBackoff) -> Result<Pulled, StartError> {
         let (pod, container) = (launch.pod, launch.container);
         let sources = self.volumes.sources.get(pod).await.map_err(StartError::config)?;
-        if !warns_after_failed_pulls() {
+        if !warns_after_failed_pulls(self.config.features) {
             self.warn_of_missing_secrets(pod, &sources);
         }
         let mut pulled = Pulled::default();
@@ -108,7 +108,7 @@ impl HostLauncher {
         };
         pull.ensure(backoff).await.map_err(|error| {
             let reason = error.waiting.reason;
-            if reason == "ErrImagePull" && warns_after_failed_pulls() {
+            if reason == "ErrImagePull" && warns_after_failed_pulls(self.config.features) {
                 self.warn_of_missing_secrets(pod, sources);
             }
             let failed = StartError::new(&reason, error.waiting.message);

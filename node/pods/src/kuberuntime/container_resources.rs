@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use features::Gate;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_core::requirements::{amount, limit_as_a_whole};
@@ -99,7 +98,6 @@ pub(crate) fn linux_resources(pod: &Pod, container: &Container, kernel: &Kernel)
     };
     if let Some(throttling) = kernel.throttling {
         let high = throttling.of_container(pod, container);
-        let high = high.filter(|_| features::enabled(Gate::MemoryQoS));
         // Without `max`, a resize would leave the former value.
         let high = high.map_or("max".to_owned(), |bytes| bytes.to_string());
         found.unified.insert("memory.high".to_owned(), high);
@@ -171,8 +169,8 @@ mod tests {
         for (factor, is_on, expected) in
             [(None, true, None), (Some(0.5), false, Some("max")), (Some(0.5), true, Some("524288"))]
         {
-            features::set(features::current().with(Gate::MemoryQoS, is_on));
-            let throttling = factor.map(|factor| requirements::Throttling { factor, node_bytes: 1 << 20 });
+            let throttling =
+                factor.map(|factor| requirements::Throttling { factor, node_bytes: 1 << 20, is_enabled: is_on });
             let kernel = Kernel { throttling, ..Default::default() };
             let found = of(&kernel, json!({}), json!(null)).unified;
             assert_eq!(found.get("memory.high").map(String::as_str), expected);

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/status/generate.go`.
 
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -54,10 +54,11 @@ pub fn conditions(
     status: &PodStatus,
     previous: &PodStatus,
     now: Timestamp,
+    features: Features,
 ) -> Vec<PodCondition> {
     let containers_ready = containers_ready(pod, status);
     let drafts = [
-        ready_to_start(pod, observed),
+        ready_to_start(pod, observed, features),
         initialized(pod, status, previous),
         ready(pod, &containers_ready),
         containers_ready,
@@ -123,12 +124,12 @@ fn restarting(pod: &Pod, observed: &Observed, status: &PodStatus) -> Option<Cond
     })
 }
 
-fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
+fn ready_to_start(pod: &Pod, observed: &Observed, features: Features) -> ConditionState {
     let ready = observed.ready_sandbox().is_some_and(|s| spec::host_network(pod) || !s.ips.is_empty());
     if ready && !observed.finished {
         return ConditionState::yes("PodReadyToStartContainers");
     }
-    if features::current().version() >= KubernetesVersion::V1_37 {
+    if features.since(KubernetesVersion::V1_37) {
         let message = match observed.sandboxes.first() {
             None => "no pod sandbox exists",
             Some(newest) if newest.ready && !observed.finished => "pod sandbox has no IP address",
@@ -231,7 +232,7 @@ mod tests {
             (KubernetesVersion::V1_37, Some(true), Some("pod sandbox has no IP address")),
             (KubernetesVersion::V1_36, None, None),
         ] {
-            features::set(features::Features::of(version));
+            let features = Features::of(version);
             let sandbox = is_ready.map(|ready| Sandbox {
                 id: "s".into(),
                 attempt: 0,
@@ -241,7 +242,7 @@ mod tests {
                 created_at: 1,
             });
             let observed = Observed { sandboxes: Vec::from_iter(sandbox), ..Default::default() };
-            let state = ready_to_start(&Pod::default(), &observed);
+            let state = ready_to_start(&Pod::default(), &observed, features);
             assert_eq!((state.status, state.message.as_deref()), ("False", expected));
         }
     }

@@ -59,7 +59,7 @@ impl Hook<'_> {
 
     /// Sends the hook's HTTP GET; any response is a success. If the server does not speak HTTPS, the request is retried over HTTP.
     async fn get(&self, target: Target) -> Result<(), GetError> {
-        let agent = format!("kube-lifecycle/{}", features::current().version());
+        let agent = format!("kube-lifecycle/{}", self.deps.facts.features.version());
         let Err(error) = target.get(&agent, TIMEOUT).await else {
             return Ok(());
         };

@@ -82,7 +82,7 @@ pub fn generate(pod: &Pod, observed: &Observed, previous: &PodStatus, facts: &No
         status.message = Some(failure.message.clone());
     }
     normalize(&mut status);
-    status.conditions = Some(conditions::conditions(pod, observed, &status, previous, now));
+    status.conditions = Some(conditions::conditions(pod, observed, &status, previous, now, facts.features));
     status
 }
 

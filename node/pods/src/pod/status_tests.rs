@@ -2,6 +2,7 @@
 //! text.
 
 use expect_test::{Expect, expect};
+use features::Features;
 use node_core::waiting::Waiting;
 use serde_json::{Value, json};
 
@@ -41,7 +42,8 @@ fn check(spec: Value, observed: &Observed, expect: Expect) {
     let pod: Pod =
         serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}))
             .expect("a pod");
-    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: "containerd".into() };
+    let facts =
+        NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: "containerd".into(), features: Features::NEWEST };
     let status = generate(&pod, observed, &PodStatus::default(), &facts, Timestamp::UNIX_EPOCH);
     let mut text = format!("{} {}\n", status.phase.unwrap_or_default(), status.pod_ip.unwrap_or_default());
     for s in status
@@ -145,7 +147,7 @@ fn pod_is_not_failed_while_one_of_its_containers_runs() {
     let deadline = Waiting { reason: "DeadlineExceeded".into(), message: String::new() };
     seen.failure = Some(deadline);
     let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("a pod");
-    let facts = NodeFacts { host_ips: Vec::new(), runtime_name: String::new() };
+    let facts = NodeFacts { host_ips: Vec::new(), runtime_name: String::new(), features: Features::NEWEST };
     let mut phase = |state, sandbox_is_ready| {
         seen.sandboxes[0].ready = sandbox_is_ready;
         seen.containers[0].state = state;
@@ -168,7 +170,7 @@ fn status_of_a_rejected_pod_stays_unchanged() {
     let expect = json!({"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected: m", "qosClass": "BestEffort",
         "startTime": "1970-01-01T00:00:00Z"});
     assert_eq!(serde_json::to_value(&status).expect("json"), expect);
-    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: String::new() };
+    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: String::new(), features: Features::NEWEST };
     let later = Timestamp::from_second(5).expect("in range");
     assert_eq!(generate(&pod, &Observed::default(), &status, &facts, later), status);
 }
@@ -239,7 +241,7 @@ fn ephemeral_containers_are_reported_but_do_not_affect_phase_or_readiness() {
 
 fn status_of(spec: Value, observed: &Observed, previous: &PodStatus) -> PodStatus {
     let pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
-    let facts = NodeFacts { host_ips: Vec::new(), runtime_name: "containerd".into() };
+    let facts = NodeFacts { host_ips: Vec::new(), runtime_name: "containerd".into(), features: Features::NEWEST };
     generate(&pod, observed, previous, &facts, Timestamp::UNIX_EPOCH)
 }
 
@@ -294,7 +296,7 @@ fn container_statuses_are_sorted_by_name_and_all_terminated_once_the_pod_has_end
     let pod: Pod = serde_json::from_value(pod).expect("a pod");
     let talkative = Container { message: "x".repeat(4096), ..container("a", State::Exited, 0) };
     let seen = Observed { finished: true, containers: vec![talkative], ..Default::default() };
-    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: String::new() };
+    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: String::new(), features: Features::NEWEST };
     let status = json!(generate(&pod, &seen, &PodStatus::default(), &facts, Timestamp::UNIX_EPOCH));
     let end = |index: usize| &status["containerStatuses"][index]["state"]["terminated"];
     assert_eq!(end(0)["message"], "x".repeat(3072));

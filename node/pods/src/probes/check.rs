@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use features::Features;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use node_core::fieldref::quote;
 use tonic::Code;
@@ -15,8 +16,8 @@ use crate::probes::http_get;
 use crate::probes::http_get::Target;
 
 /// The `User-Agent` of the requests of probes.
-pub(super) fn user_agent() -> String {
-    format!("kube-probe/{}", features::current().version())
+pub(super) fn user_agent(features: Features) -> String {
+    format!("kube-probe/{}", features.version())
 }
 
 /// The longest output that an event shows, in bytes.
@@ -41,6 +42,7 @@ pub(super) async fn check(
     id: &str,
     pod_ip: &str,
     limit: Duration,
+    features: Features,
 ) -> Outcome {
     if let Some(action) = &probe.exec {
         let words = action.command.iter().flatten();
@@ -53,7 +55,7 @@ pub(super) async fn check(
     }
     if let Some(action) = &probe.http_get {
         return match Target::new(container, action, pod_ip) {
-            Some(target) => http(&target, limit).await,
+            Some(target) => http(&target, limit, features).await,
             None => Outcome::Unknown("invalid port".into()),
         };
     }
@@ -68,7 +70,7 @@ pub(super) async fn check(
         let Ok(port) = u16::try_from(action.port) else {
             return Outcome::Unknown("invalid port".into());
         };
-        return grpc(pod_ip, port, action.service.clone().unwrap_or_default(), limit).await;
+        return grpc(pod_ip, port, action.service.clone().unwrap_or_default(), limit, features).await;
     }
     Outcome::Unknown(format!("missing probe handler for container {}", container.name))
 }
@@ -91,8 +93,8 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
     }
 }
 
-async fn http(target: &Target, limit: Duration) -> Outcome {
-    match target.get(&user_agent(), limit).await {
+async fn http(target: &Target, limit: Duration, features: Features) -> Outcome {
+    match target.get(&user_agent(features), limit).await {
         Ok(response) if (200..300).contains(&response.status) => Outcome::Success,
         Ok(response) if (300..400).contains(&response.status) => {
             Outcome::Warning(format!("Probe terminated redirects, Response body: {}", response.body))
@@ -110,8 +112,8 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
     }
 }
 
-async fn grpc(host: &str, port: u16, service: String, limit: Duration) -> Outcome {
-    match tokio::time::timeout(limit, crate::probes::grpc_health::check(host, port, service)).await {
+async fn grpc(host: &str, port: u16, service: String, limit: Duration, features: Features) -> Outcome {
+    match tokio::time::timeout(limit, crate::probes::grpc_health::check(host, port, service, features)).await {
         Ok(Ok("SERVING")) => Outcome::Success,
         Ok(Ok(status)) => Outcome::Failure(format!("service unhealthy (responded with {status:?})")),
         Ok(Err(error)) => Outcome::Failure(error.to_string()),

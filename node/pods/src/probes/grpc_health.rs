@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/probe/grpc`.
 
+use features::Features;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
 
@@ -31,9 +32,15 @@ pub enum GrpcHealthError {
 }
 
 /// Calls the gRPC health check of `service`, and returns the serving status that it reports.
-pub async fn check(host: &str, port: u16, service: String) -> Result<&'static str, GrpcHealthError> {
+pub async fn check(
+    host: &str,
+    port: u16,
+    service: String,
+    features: Features,
+) -> Result<&'static str, GrpcHealthError> {
     let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?.user_agent(super::check::user_agent())?;
+    let endpoint =
+        Endpoint::from_shared(format!("http://{authority}"))?.user_agent(super::check::user_agent(features))?;
     let channel = endpoint.connect().await.map_err(|source| GrpcHealthError::Connect { authority, source })?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await?;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use features::Features;
 use node_core::config::KubeletConfig;
 use node_core::events::Recorder;
 use node_core::requirements::Amount;
@@ -48,7 +49,11 @@ fn dependencies(world: &World, stop: &CancellationToken) -> Dependencies {
         recorder: Recorder::silent(),
         allocations: Arc::new(Allocations::new(world.directory.join("pods"), capacity, Default::default())),
         terminations: Records::new(&world.directory),
-        facts: NodeFacts { host_ips: vec!["192.0.2.1".into()], runtime_name: "fake".into() },
+        facts: NodeFacts {
+            host_ips: vec!["192.0.2.1".into()],
+            runtime_name: "fake".into(),
+            features: Features::NEWEST,
+        },
         self_fence: None,
     }
 }

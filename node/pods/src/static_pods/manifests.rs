@@ -9,8 +9,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use features::Features;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use node_core::config::ReadStaticPod;
+use node_core::requirements::compute_qos_class;
 use node_core::spec;
 
 /// The annotation that holds a static pod's manifest path, so that the next run of the agent knows it too. The mirror pod does not have it.
@@ -42,16 +44,17 @@ pub(super) struct Manifests {
     read: ReadStaticPod,
     node_name: String,
     files: BTreeMap<PathBuf, Manifest>,
+    features: Features,
 }
 
 impl Manifests {
     /// Creates the set of static pod manifests. It initially holds `saved`, the static pods from before the agent's restart.
-    pub(super) fn new(read: ReadStaticPod, node_name: &str, saved: &[Pod]) -> Manifests {
+    pub(super) fn new(read: ReadStaticPod, node_name: &str, saved: &[Pod], features: Features) -> Manifests {
         let known = |pod: &Pod| {
             let manifest = Manifest { pod: Some(Arc::new(pod.clone())), is_in_use: true, ..Manifest::default() };
             Some((spec::annotation(pod, FILE)?.into(), manifest))
         };
-        Manifests { read, node_name: node_name.into(), files: saved.iter().filter_map(known).collect() }
+        Manifests { read, node_name: node_name.into(), files: saved.iter().filter_map(known).collect(), features }
     }
 
     /// Reads the manifest files that have changed. Returns the pods that should run, and the problems found.
@@ -97,12 +100,12 @@ impl Manifests {
         let read = match found {
             Ok(found) if !found.is_file() => Err("this is not a regular file".into()),
             Ok(found) if found.len() > MAX_BYTES => Err("the file is larger than 10 MiB".into()),
-            Ok(_) => (self.read)(path, &self.node_name),
+            Ok(_) => (self.read)(path, &self.node_name, self.features),
             Err(error) => Err(error.into()),
         };
         (manifest.stamp, manifest.error) = (stamp, None);
         match read {
-            Ok(pod) => manifest.pod = Some(Arc::new(complete(pod, path))),
+            Ok(pod) => manifest.pod = Some(Arc::new(complete(pod, path, self.features))),
             Err(error) => manifest.error = Some(error.to_string()),
         }
     }
@@ -128,7 +131,7 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Adds the annotations, the toleration and the other fields that every static pod has to a pod that was read from the manifest `file`.
-fn complete(mut pod: Pod, file: &Path) -> Pod {
+fn complete(mut pod: Pod, file: &Path, features: Features) -> Pod {
     let hash = spec::uid(&pod).to_owned();
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.remove(spec::CONFIG_MIRROR);
@@ -144,6 +147,8 @@ fn complete(mut pod: Pod, file: &Path) -> Pod {
     let class = own.priority_class_name.as_deref();
     let known = SYSTEM_CLASSES.iter().find(|(name, _)| class == Some(*name));
     own.priority = own.priority.or(known.map(|(_, priority)| *priority));
+    let class = compute_qos_class(&pod, features);
+    pod.status.get_or_insert_default().qos_class = Some(class.as_str().into());
     pod
 }
 
@@ -151,12 +156,13 @@ fn complete(mut pod: Pod, file: &Path) -> Pod {
 mod tests {
     use std::error::Error;
 
+    use features::KubernetesVersion;
     use serde_json::json;
 
     use super::*;
 
     /// Reads a test manifest, whose content is `NAME UID`.
-    fn read(path: &Path, _: &str) -> Result<Pod, Box<dyn Error + Send + Sync>> {
+    fn read(path: &Path, _: &str, _: Features) -> Result<Pod, Box<dyn Error + Send + Sync>> {
         let text = std::fs::read_to_string(path)?;
         let (name, uid) = text.split_once(' ').ok_or("no pod")?;
         let metadata = json!({"namespace": "n", "name": name, "uid": uid});
@@ -168,7 +174,7 @@ mod tests {
     impl Folder {
         fn new() -> Folder {
             let directory = tempfile::tempdir().expect("a directory");
-            Folder(directory, Manifests::new(read, "node", &[]))
+            Folder(directory, Manifests::new(read, "node", &[], Features::NEWEST))
         }
 
         /// Writes `text` to a manifest file, or removes the file if `text` is empty, and then scans the directory. Returns the UIDs of the
@@ -195,7 +201,7 @@ mod tests {
         let kept = "1, a: no pod (its pod stays as it was)";
         assert_eq!(folder.after("a", "broken"), kept);
         let (running, _) = folder.1.scan(folder.0.path());
-        folder.1 = Manifests::new(read, "node", &[running[0].as_ref().clone()]);
+        folder.1 = Manifests::new(read, "node", &[running[0].as_ref().clone()], Features::NEWEST);
         assert_eq!(folder.after("a", "broken"), kept);
         assert_eq!(folder.after("a", "p 22"), "22");
         assert_eq!(folder.after("a", ""), "");
@@ -219,5 +225,16 @@ mod tests {
         folder.after("a", "p 1");
         let mut count = |name| folder.1.scan(&folder.0.path().join(name)).0.len();
         assert_eq!([count("a"), count("missing")], [1, 0]);
+    }
+
+    #[test]
+    fn qos_class_of_a_static_pod_follows_the_rules_of_the_kubernetes_version() {
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
+        let pod = json!({"spec": {"resources": {}, "containers": [container]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        for (version, expected) in [(KubernetesVersion::V1_36, "BestEffort"), (KubernetesVersion::V1_37, "Burstable")] {
+            let pod = complete(pod.clone(), Path::new("a"), Features::of(version));
+            assert_eq!(node_core::requirements::qos_class(&pod).as_str(), expected);
+        }
     }
 }

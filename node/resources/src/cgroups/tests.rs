@@ -164,10 +164,12 @@ async fn pod_memory_is_throttled_only_with_a_throttling_factor_and_the_feature_g
     let pod: Pod = serde_json::from_value(pod).unwrap();
     for (factor, is_on, expected) in [(None, true, None), (Some(0.5), false, None), (Some(0.5), true, Some("20971520"))]
     {
-        features::set(features::current().with(features::Gate::MemoryQoS, is_on));
         let mut node = Node::new(true, &KubeletConfig::default());
-        node.cgroups.throttling =
-            factor.map(|factor| node_core::requirements::Throttling { factor, node_bytes: 900 * MI });
+        node.cgroups.throttling = factor.map(|factor| node_core::requirements::Throttling {
+            factor,
+            node_bytes: 900 * MI,
+            is_enabled: is_on,
+        });
         node.cgroups.create_pod(&pod).await.expect("a cgroup");
         let directory = node.cgroups.directory("memory", "/kubepods/burstable/poda");
         assert!(directory.is_dir());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use features::Gate;
 use file_util::disk_space::{DiskSpace, Usage};
 
 use node_core::thresholds::{Signal, Supply};
@@ -65,7 +66,7 @@ impl Observer {
         match signal {
             Signal::Memory => {
                 let ([root, _], machine) = (self.groups(), HostMemory::read());
-                let counts_huge_pages = features::is_switched_off(features::Gate::HugepageAwareEviction);
+                let counts_huge_pages = self.deps.config.features.is_switched_off(Gate::HugepageAwareEviction);
                 let machine = Supply {
                     free: machine.available + u64::from(counts_huge_pages) * machine.huge_pages,
                     all: machine.total,

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::path::Path;
 
 use dyn_async::dyn_async;
+use features::KubernetesVersion;
 use kube::client::Body;
 use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
@@ -108,7 +109,7 @@ async fn api(request: http::Request<Body>) -> std::result::Result<http::Response
 }
 
 /// Returns the `Claims` of a newly started agent that uses `driver`.
-fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
+fn agent(directory: &Path, driver: &Arc<Fake>, features: Features) -> Arc<Claims> {
     let client = kube::Client::new(tower::service_fn(api), "default");
     let (policies, mut writer) = reflector::store();
     let driver_spec = json!({"attachRequired": false, "seLinuxMount": true});
@@ -131,6 +132,7 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
         host_paths: Mutex::default(),
         locks: VolumeLocks::default(),
         usage_cache: PathCalls::default(),
+        features,
     })
 }
 
@@ -146,7 +148,7 @@ impl Fixture {
         std::fs::create_dir(&data).expect("made");
         let driver =
             Arc::new(Fake { calls: Mutex::default(), prefix: Mutex::default(), locks: Semaphore::new(100), data });
-        let claims = agent(directory.path(), &driver);
+        let claims = agent(directory.path(), &driver, Features::NEWEST);
         Some(Fixture { directory, driver, claims })
     }
 
@@ -226,12 +228,12 @@ async fn agent_restart_keeps_mounted_volumes_without_calling_the_driver() {
     let before = fixture.mount_volume("a", "disk").await.expect("ready");
     std::fs::write(before.path.join("file"), "data").expect("written");
     fixture.calls(&["stage disk", "publish disk"]).await;
-    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver, Features::NEWEST);
     assert_eq!(fixture.mount_volume("a", "disk").await.expect("ready").path, before.path);
     fixture.calls(&[]).await;
     // As after a start of the machine: all volume data files are there, and no mounts.
     mounts::unmount(&before.path).expect("unmounted");
-    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver, Features::NEWEST);
     fixture.mount_volume("a", "disk").await.expect("ready");
     fixture.calls(&["stage disk", "publish disk"]).await;
     fixture.claims.tear_down("a").await.expect("unpublished");
@@ -258,12 +260,11 @@ async fn a_volume_is_mounted_with_one_selinux_label_at_a_time() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let first = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
     assert!(first.expect("ready").keeps_labels);
     let calls = [r#"stage disk context="u:r:t:s0:c1""#, r#"publish disk context="u:r:t:s0:c1""#];
     fixture.calls(&calls).await;
-    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver, Features::NEWEST);
     let again = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
     assert!(again.expect("ready").keeps_labels);
     let refused = fixture.mount_with_level("b", "disk", Some("s0:c2")).await;
@@ -287,19 +288,16 @@ async fn a_volume_is_mounted_with_one_selinux_label_at_a_time() {
 
 #[tokio::test]
 async fn mounted_volume_keeps_its_selinux_labelling_mode_when_the_kubernetes_version_changes() {
-    use features::{Features, KubernetesVersion};
-
     let [old, new] = [KubernetesVersion::V1_36, KubernetesVersion::V1_37].map(Features::of);
     for (before, after) in [(old, new), (new, old)] {
         let Some(mut fixture) = Fixture::new() else {
             return;
         };
         let had_label = before.enabled(Gate::SELinuxMount);
-        features::set(before);
+        fixture.claims = agent(fixture.directory.path(), &fixture.driver, before);
         let first = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
         assert_eq!(first.expect("ready").keeps_labels, had_label);
-        features::set(after);
-        fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+        fixture.claims = agent(fixture.directory.path(), &fixture.driver, after);
         let second = fixture.mount_with_level("b", "disk", Some("s0:c1")).await;
         assert_eq!(second.expect("shared").keeps_labels, had_label);
         for pod in ["a", "b"] {
@@ -353,7 +351,7 @@ async fn pod_teardown_unpublishes_a_volume_that_the_driver_may_have_published_be
     };
     let before = fixture.mount_volume("a", "disk").await.expect("ready");
     mounts::unmount(&before.path).expect("unmounted");
-    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver, Features::NEWEST);
     *fixture.driver.prefix.lock() = Some(Status::internal("busy"));
     fixture.mount_volume("a", "disk").await.expect_err("refused");
     fixture.claims.tear_down("a").await.expect("unpublished");

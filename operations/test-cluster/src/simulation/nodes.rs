@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api_client::{Client, Informers, ObjectKey, Patch, WorkQueue};
 use api_machinery::{ObjectExt, Status};
+use features::Features;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -26,14 +27,14 @@ pub(super) fn new(name: &str) -> Value {
     json!({"metadata": {"name": name, "labels": labels}})
 }
 
-pub(super) async fn run(client: &Client, informers: &Informers) {
+pub(super) async fn run(client: &Client, informers: &Informers, features: Features) {
     let (queue, addresses) = (&WorkQueue::new(), &AtomicU32::new(FIRST_ADDRESS.to_bits()));
     let sync = |mut node: Value| async move {
         if node.label(LABEL) != Some("true") {
             return Ok(());
         }
         queue.add_after(ObjectKey::new("", node.name()), RENEW_INTERVAL);
-        let status = status(&node, || addresses.fetch_add(1, Ordering::Relaxed).into());
+        let status = status(&node, || addresses.fetch_add(1, Ordering::Relaxed).into(), features);
         if status == node["status"] {
             return renew_lease(client, &node).await;
         }
@@ -45,7 +46,7 @@ pub(super) async fn run(client: &Client, informers: &Informers) {
 }
 
 /// Returns the status of a simulated Node, which is Ready. Everything else that a test has written into the status is kept.
-fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr) -> Value {
+fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr, features: Features) -> Value {
     let (mut status, now) = (node["status"].clone(), now());
     for (resource, amount) in CAPACITY {
         if status["capacity"][resource].is_null() {
@@ -63,7 +64,7 @@ fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr) -> Value {
     }
     if status.text(&["nodeInfo", "kubeletVersion"]).is_empty() {
         status["nodeInfo"] = json!({
-            "kubeletVersion": features::current().version().git_version(), "operatingSystem": "linux", "architecture": ARCHITECTURE, "osImage": "simulated",
+            "kubeletVersion": features.version().git_version(), "operatingSystem": "linux", "architecture": ARCHITECTURE, "osImage": "simulated",
         });
     }
     if status["declaredFeatures"].is_null() {

@@ -1,19 +1,14 @@
 //! Builds the web UI's row for a pod, including the reason from the pod's status why it is not running.
 
-use std::sync::LazyLock;
-
-use api_machinery::{ColumnSet, KindTable, ObjectExt, Timestamp, columns_of};
+use api_machinery::{ObjectExt, Timestamp, pod_columns};
 use serde_json::{Value, json};
 
 use super::{condition, quantity};
 use crate::row::{Level, Row};
 
-/// The columns of `kubectl get pods`: name, ready, status, and more.
-static COLUMNS: LazyLock<&ColumnSet> =
-    LazyLock::new(|| columns_of(KindTable::builtin().kind("", "Pod").expect("pods are built in")));
-
 pub fn describe(row: Row, pod: &Value) -> Row {
-    let cells = (COLUMNS.cells)(pod, Timestamp::UNIX_EPOCH);
+    // The columns of `kubectl get pods`: name, ready, status, and more.
+    let cells = (pod_columns().cells)(pod, Timestamp::UNIX_EPOCH);
     let (level, why) = diagnose(pod);
     let containers = ["containers", "initContainers"].into_iter().flat_map(|list| pod.list(&["spec", list]));
     let volumes = pod.list(&["spec", "volumes"]).iter();

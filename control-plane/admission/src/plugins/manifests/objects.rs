@@ -10,6 +10,7 @@ use api_machinery::{
     validate_meta_create,
 };
 use config_files::{ConfigError, documents, each, require};
+use features::Features;
 use serde::Deserialize;
 use serde_json::Value;
 use validation::{STATIC_SUFFIX, strategy_for};
@@ -29,12 +30,12 @@ struct List {
     items: Vec<Value>,
 }
 
-pub(super) fn load(plugin: &Plugin, files: &[(PathBuf, String)]) -> Result<Objects, ConfigError> {
+pub(super) fn load(plugin: &Plugin, files: &[(PathBuf, String)], features: Features) -> Result<Objects, ConfigError> {
     let mut all: Vec<(&Path, Value)> = Vec::new();
     for (path, text) in files {
         let in_file = |error: ConfigError| error.in_file(path);
         for document in documents(text).map_err(in_file)? {
-            let objects = objects_in(plugin, document).map_err(in_file)?;
+            let objects = objects_in(plugin, document, features).map_err(in_file)?;
             all.extend(objects.into_iter().map(|object| (path.as_path(), object)));
         }
     }
@@ -50,7 +51,7 @@ fn about(object: &Value, error: impl std::fmt::Display) -> ConfigError {
 }
 
 /// Returns the validated objects in one document of a static admission manifest: the document itself, or its items if it is a list.
-fn objects_in(plugin: &Plugin, mut document: Value) -> Result<Vec<Value>, ConfigError> {
+fn objects_in(plugin: &Plugin, mut document: Value, features: Features) -> Result<Vec<Value>, ConfigError> {
     let kind = document.kind().to_owned();
     let item_kind = kind.strip_suffix("List");
     let version = if kind == "List" { "v1" } else { API_VERSION };
@@ -62,7 +63,7 @@ fn objects_in(plugin: &Plugin, mut document: Value) -> Result<Vec<Value>, Config
     let expected = format!("expected {version}");
     require(document.api_version() == version, "apiVersion", expected)?;
     let Some(item_kind) = item_kind else {
-        complete(&kind, &mut document).map_err(|why| about(&document, why))?;
+        complete(&kind, &mut document, features).map_err(|why| about(&document, why))?;
         check_self_contained(&document).map_err(|error| about(&document, error))?;
         return Ok(vec![document]);
     };
@@ -73,21 +74,21 @@ fn objects_in(plugin: &Plugin, mut document: Value) -> Result<Vec<Value>, Config
             item.set(&["apiVersion"], API_VERSION);
             item.set(&["kind"], item_kind);
         }
-        objects_in(plugin, item)
+        objects_in(plugin, item, features)
     })?;
     Ok(items.concat())
 }
 
 /// Defaults an object, and validates it by the rules of its kind.
-fn complete(kind: &str, object: &mut Value) -> Result<(), String> {
-    let schema = Schema::global();
+fn complete(kind: &str, object: &mut Value, features: Features) -> Result<(), String> {
+    let schema = Schema::of(features.version());
     let id = schema.kind(GROUP, "v1", kind).expect("a built-in kind");
     let unknown = decode(schema, id, object, Form::Complete).map_err(|error| error.to_string())?;
     if !unknown.is_empty() {
         return Err(strict_decoding_message(&unknown));
     }
     apply_defaults(schema, id, object);
-    let strategy = strategy_for(GROUP, kind);
+    let strategy = strategy_for(GROUP, kind, features);
     strategy.default(object);
     let mut errors = validate_meta_create(object, false, |name| dns_subdomain_errors(&name.checked()));
     strategy.validate_create(object, &mut errors);

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use api_machinery::ObjectExt;
-use features::{Features, KubernetesVersion};
+use features::KubernetesVersion;
 use serde_json::json;
 
 use super::*;
@@ -43,7 +43,7 @@ fn with(mut object: Value, [outer, inner]: [&str; 2], value: Value) -> Value {
 fn loaded(plugin: &Plugin, documents: &[Value]) -> String {
     let files = documents.iter().enumerate();
     let files = files.map(|(at, one)| (PathBuf::from(format!("{at}.yaml")), one.to_string()));
-    match objects::load(plugin, &Vec::from_iter(files)) {
+    match objects::load(plugin, &Vec::from_iter(files), Features::NEWEST) {
         Ok(objects) => Vec::from_iter(objects.iter().map(|one| one.name())).join(" "),
         Err(error) => error.to_string(),
     }
@@ -86,10 +86,10 @@ fn webhook_from_a_manifest_file_must_have_a_url() {
 }
 
 fn open(version: KubernetesVersion, directory: &Path) -> Result<Option<Manifests>, ConfigError> {
-    features::set(Features::of(version));
+    let features = Features::of(version);
     let kind = VALIDATING_POLICIES.configuration;
     let document = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": kind, "staticManifestsDir": directory});
-    Manifests::open(&VALIDATING_POLICIES, document)
+    Manifests::open(&VALIDATING_POLICIES, document, features)
 }
 
 #[test]

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use api_machinery::{ObjectExt, go_quote};
+use features::Features;
 use serde_json::Value;
 
 use super::Level::{self, Baseline, Restricted};
@@ -59,8 +60,8 @@ impl std::fmt::Display for Violation {
 }
 
 /// Returns the violations of the policy in the pod's metadata and spec.
-pub(super) fn violations(policy: Policy, pod: &Value) -> Vec<Violation> {
-    let minor = policy.minor.unwrap_or(u32::MAX).min(features::current().version().minor());
+pub(super) fn violations(policy: Policy, pod: &Value, features: Features) -> Vec<Violation> {
+    let minor = policy.minor.unwrap_or(u32::MAX).min(features.version().minor());
     let checks = CHECKS.iter().filter(|(level, since, replaced, _)| {
         let is_replaced = policy.level == Restricted && replaced.is_some_and(|since| minor >= since);
         policy.level >= *level && minor >= *since && !is_replaced

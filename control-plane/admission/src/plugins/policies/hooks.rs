@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api_client::{AdminKind, Memoized, ObjectReader};
 use api_machinery::ObjectExt;
+use features::Features;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -78,17 +79,22 @@ impl Hooks {
         let stored = self.current.get(|| {
             let policies = self.reader.list(self.policies, None);
             let bindings = self.reader.list(self.bindings, None);
-            prepare(policies, bindings, &mut self.compiled.lock())
+            prepare(policies, bindings, &mut self.compiled.lock(), write.features)
         });
         self.from_files.for_write(write, stored, |objects| {
             let objects = objects.iter().cloned();
             let (bindings, policies) = objects.partition(|one| one.kind().ends_with("Binding"));
-            prepare(policies, bindings, &mut Compiled::new())
+            prepare(policies, bindings, &mut Compiled::new(), write.features)
         })
     }
 }
 
-fn prepare(mut policies: Vec<Arc<Value>>, mut bindings: Vec<Arc<Value>>, compiled: &mut Compiled) -> AllHooks {
+fn prepare(
+    mut policies: Vec<Arc<Value>>,
+    mut bindings: Vec<Arc<Value>>,
+    compiled: &mut Compiled,
+    features: Features,
+) -> AllHooks {
     bindings.sort_by(|a, b| a.name().cmp(b.name()));
     let mut by_policy: HashMap<&str, Vec<Binding>> = HashMap::new();
     for object in &bindings {
@@ -103,7 +109,7 @@ fn prepare(mut policies: Vec<Arc<Value>>, mut bindings: Vec<Arc<Value>>, compile
         let known = before.get(object.name()).filter(|(known, _)| known == version);
         let policy = match known {
             Some((_, policy)) => policy.clone(),
-            None => Arc::new(Policy::new(object)),
+            None => Arc::new(Policy::new(object, features)),
         };
         let entry = (version.to_owned(), policy.clone());
         compiled.insert(object.name().to_owned(), entry);

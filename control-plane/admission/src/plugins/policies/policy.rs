@@ -2,6 +2,7 @@
 
 use api_machinery::ObjectExt;
 use cel::{Activation, Program};
+use features::Features;
 use serde_json::Value;
 use validation::{ExpressionCompiler, ReturnType, UsedVariables};
 
@@ -48,10 +49,11 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    pub fn new(object: &Value) -> Self {
+    pub fn new(object: &Value, features: Features) -> Self {
         let spec = &object["spec"];
         let params = spec.field(&["paramKind"]).map(ParamKind::new);
-        let mut expressions = ExpressionCompiler { params: params.is_some(), authorizer: true, variables: None };
+        let mut expressions =
+            ExpressionCompiler { params: params.is_some(), authorizer: true, variables: None, features };
         let conditions = Conditions::new(spec.list(&["matchConditions"]), &expressions);
         let (mut variables, mut reads) = (Vec::new(), UsedVariables::default());
         for variable in spec.list(&["variables"]) {

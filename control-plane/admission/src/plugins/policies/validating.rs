@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_machinery::versions::since;
 use api_machinery::{Reason, Status, StatusCause};
 use cel::{Budget, LIMIT_PER_OBJECT, Value as Evaluated};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::Shared;
@@ -138,8 +137,8 @@ pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &Attributes
 }
 
 /// Returns how many failed validations the audit annotation of one request lists.
-fn audited_failures_limit() -> usize {
-    if since(KubernetesVersion::V1_37) { 50 } else { 1 }
+fn audited_failures_limit(features: Features) -> usize {
+    if features.since(KubernetesVersion::V1_37) { 50 } else { 1 }
 }
 
 fn denied(write: &Attributes, message: String, reason: &str) -> Status {
@@ -185,7 +184,7 @@ fn act(invocation: &Invocation<'_>, failure: &Failure, write: &Attributes, findi
     }
     if binding.actions.audit {
         count("audit");
-        if findings.audited.len() < audited_failures_limit() {
+        if findings.audited.len() < audited_failures_limit(write.features) {
             findings.audited.push(json!({
                 "message": message, "policy": policy.name, "binding": binding.name,
                 "expressionIndex": index, "validationActions": binding.action_names,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use api_client::{AdminKind, Client, ObjectReader, RawEvent, User, Verb};
 use api_machinery::{ObjectExt, Status, parse_stored, scan};
 use bytes::Bytes;
+use features::Features;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use serde_json::Value;
@@ -41,7 +42,11 @@ type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
 /// # Errors
 ///
 /// Fails if a watch cannot be started.
-pub async fn run_quota_controller(client: Client, reader: Arc<dyn ObjectReader>) -> Result<(), Status> {
+pub async fn run_quota_controller(
+    client: Client,
+    reader: Arc<dyn ObjectReader>,
+    features: Features,
+) -> Result<(), Status> {
     let client = client.as_user(User::controller("resourcequota-controller"));
     let mut watches = Watches::new();
     for plural in MEASURED {
@@ -77,7 +82,7 @@ pub async fn run_quota_controller(client: Client, reader: Arc<dyn ObjectReader>)
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {
-            if let Err(status) = correct(&client, &reader, &quota).await {
+            if let Err(status) = correct(&client, &reader, &quota, features).await {
                 missed.insert(quota.namespace().to_owned());
                 if !status.is_conflict() && logged.insert(quota.uid().to_owned()) {
                     tracing::warn!(%status, quota = quota.name(), "failed to update ResourceQuota usage; retrying");
@@ -172,10 +177,15 @@ fn has_any(json: &[u8], texts: &[&str]) -> bool {
 }
 
 /// Recounts a ResourceQuota's usage, and updates its status if the usage differs. If this fails, the caller must try again later.
-async fn correct(client: &Client, reader: &Arc<dyn ObjectReader>, quota: &Arc<Value>) -> Result<(), Status> {
+async fn correct(
+    client: &Client,
+    reader: &Arc<dyn ObjectReader>,
+    quota: &Arc<Value>,
+    features: Features,
+) -> Result<(), Status> {
     // What is counted must be at least as new as the quota: what was made with it must be among it.
     reader.get_latest("", "resourcequotas", "", "").await?;
-    let used = usage(reader.clone(), quota.clone()).await?;
+    let used = usage(reader.clone(), quota.clone(), features).await?;
     let Some(status) = changed_status(quota, &used) else {
         return Ok(());
     };

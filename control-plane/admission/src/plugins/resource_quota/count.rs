@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, Status};
 use component_helpers::resource::{ResourceList, add, quantities};
+use features::Features;
 use serde_json::{Value, json};
 
 use super::{IGNORED, devices, scope, to_value, usage};
@@ -26,13 +27,17 @@ pub(super) fn counted(quota: &Value) -> BTreeSet<(String, String)> {
 }
 
 /// Returns the usage, in the quota's namespace, of each resource that the quota limits.
-pub(super) async fn usage(reader: Arc<dyn ObjectReader>, quota: Arc<Value>) -> Result<ResourceList, Status> {
+pub(super) async fn usage(
+    reader: Arc<dyn ObjectReader>,
+    quota: Arc<Value>,
+    features: Features,
+) -> Result<ResourceList, Status> {
     // It may parse every pod of the namespace, for which other requests and controllers shall not wait.
-    let counting = tokio::task::spawn_blocking(move || count(&*reader, &quota));
+    let counting = tokio::task::spawn_blocking(move || count(&*reader, &quota, features));
     counting.await.map_err(Status::internal_error)
 }
 
-fn count(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
+fn count(reader: &dyn ObjectReader, quota: &Value, features: Features) -> ResourceList {
     let hard = quantities(quota.field(&["spec", "hard"]));
     let namespace = Some(quota.namespace());
     let mut used: ResourceList = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
@@ -49,11 +54,11 @@ fn count(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
         }
         if usage::depends_on_content(group, resource) {
             reader.visit(group, resource, namespace, &mut |object| {
-                if scope::matches(quota, group, resource, object) {
+                if scope::matches(quota, group, resource, object, features) {
                     charge(usage::of(reader, group, resource, object));
                 }
             });
-        } else if scope::matches(quota, group, resource, &Value::Null) {
+        } else if scope::matches(quota, group, resource, &Value::Null, features) {
             charge(usage::of_number(group, resource, reader.count(group, resource, namespace)));
         }
     }

@@ -2,15 +2,16 @@
 
 use api_machinery::ObjectExt;
 use component_helpers::{Operator, QosClass, pod_qos};
+use features::Features;
 use serde_json::{Value, json};
 
 /// Returns whether an object matches all scopes of a quota. Pods can match scopes, and PersistentVolumeClaims can match only the scope
 /// `VolumeAttributesClass`. Any other object matches only a quota without scopes.
-pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value) -> bool {
+pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value, features: Features) -> bool {
     let plain = quota.list(&["spec", "scopes"]).iter().map(|s| json!({"scopeName": s, "operator": "Exists"}));
     let selected = quota.list(&["spec", "scopeSelector", "matchExpressions"]).iter().cloned();
     plain.chain(selected).all(|scope| match (group, resource) {
-        ("", "pods") => pod_matches(&scope, object),
+        ("", "pods") => pod_matches(&scope, object, features),
         ("", "persistentvolumeclaims") => {
             scope.text(&["scopeName"]) == "VolumeAttributesClass" && claim_selected(&scope, object)
         }
@@ -18,13 +19,13 @@ pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value
     })
 }
 
-fn pod_matches(scope: &Value, pod: &Value) -> bool {
+fn pod_matches(scope: &Value, pod: &Value, features: Features) -> bool {
     let terminating = pod.number(&["spec", "activeDeadlineSeconds"]).is_some_and(|s| s >= 0);
     match scope.text(&["scopeName"]) {
         "Terminating" => terminating,
         "NotTerminating" => !terminating,
-        "BestEffort" => is_best_effort(pod),
-        "NotBestEffort" => !is_best_effort(pod),
+        "BestEffort" => is_best_effort(pod, features),
+        "NotBestEffort" => !is_best_effort(pod, features),
         "PriorityClass" => selects(scope, pod.text(&["spec", "priorityClassName"])),
         "CrossNamespacePodAffinity" => has_cross_namespace_affinity(pod),
         _ => false,
@@ -52,8 +53,8 @@ fn selects(scope: &Value, value: &str) -> bool {
     Operator::of_label_selector(scope.text(&["operator"])).is_some_and(|o| o.matches(value, values))
 }
 
-fn is_best_effort(pod: &Value) -> bool {
-    pod_qos(pod) == QosClass::BestEffort
+fn is_best_effort(pod: &Value, features: Features) -> bool {
+    pod_qos(pod, features) == QosClass::BestEffort
 }
 
 fn has_cross_namespace_affinity(pod: &Value) -> bool {

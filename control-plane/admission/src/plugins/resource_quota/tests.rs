@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use api_client::fake::Objects;
 use auth::UserInfo;
+use features::Features;
 
 use super::*;
 
@@ -101,7 +102,7 @@ fn claim_status_updates_by_a_resizer_are_checked_against_quota() {
 fn quota_scopes_select_pods_and_claims() {
     let check = |scope: Value, resource: &str, object: Value, expect: bool| {
         let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [scope]}}});
-        let found = scope::matches(&quota, "", resource, &object);
+        let found = scope::matches(&quota, "", resource, &object, Features::NEWEST);
         assert_eq!(found, expect, "{quota} {object}");
     };
     let scope = |name: &str| json!({"scopeName": name, "operator": "Exists"});

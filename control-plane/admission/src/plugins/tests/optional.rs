@@ -1,5 +1,7 @@
 //! Tests of the admission plugins that are off by default, and of the configuration of Pod Security.
 
+use features::Features;
+
 use super::*;
 use crate::plugins::options::{OFF_BY_DEFAULT, ON_BY_DEFAULT};
 
@@ -16,7 +18,7 @@ fn only(plugin: &str, configuration: Option<Value>) -> Cluster {
         folder.path().join("all.yaml")
     });
     let mut cluster = Cluster::new();
-    let options = AdmissionOptions::load(&[plugin.into()], &[], file.as_deref()).unwrap();
+    let options = AdmissionOptions::load(&[plugin.into()], &[], file.as_deref(), Features::NEWEST).unwrap();
     cluster.plugins = admission_plugins(&AdmissionContext { options, ..admission_context(&cluster.objects) });
     cluster.plugins.retain(|one| one.name() == plugin);
     cluster

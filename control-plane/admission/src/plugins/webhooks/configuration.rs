@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use api_client::{AdminKind, Memoized, ObjectReader};
 use api_machinery::ObjectExt;
+use features::Features;
 use serde_json::Value;
 use validation::ExpressionCompiler;
 
@@ -78,14 +79,14 @@ impl Configurations {
         let stored = self.prepared.get(|| {
             let mut configurations = self.reader.list(self.kind, None);
             configurations.sort_by(|a, b| a.name().cmp(b.name()));
-            self.prepare(&configurations, "")
+            self.prepare(&configurations, "", write.features)
         });
-        let compile = |objects: &[Arc<Value>]| self.prepare(objects, "manifest/");
+        let compile = |objects: &[Arc<Value>]| self.prepare(objects, "manifest/", write.features);
         self.from_files.for_write(write, stored, compile)
     }
 
-    fn prepare(&self, configurations: &[Arc<Value>], id_prefix: &str) -> Webhooks {
-        let expressions = ExpressionCompiler::of_webhook();
+    fn prepare(&self, configurations: &[Arc<Value>], id_prefix: &str, features: Features) -> Webhooks {
+        let expressions = ExpressionCompiler::of_webhook(features);
         let prepared = configurations.iter().flat_map(|configuration| {
             let mut names: HashMap<&str, usize> = HashMap::new();
             let webhooks = configuration.list(&["webhooks"]).iter();

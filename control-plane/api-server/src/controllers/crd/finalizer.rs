@@ -248,5 +248,6 @@ fn context(resource: &Resource, object: &CachedObject) -> Context {
         upgrade: Mutex::default(),
         deadline: None,
         recorder: Arc::default(),
+        features: resource.features,
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_machinery::{ProtobufObject, protobuf_item_head_length, put_protobuf_item_head};
 use bytes::{BufMut, Bytes, BytesMut};
+use features::Features;
 
 use crate::storage::cache::CachedObject;
 
@@ -14,9 +15,9 @@ pub(crate) enum Items {
     Json,
     /// The list items are JSON without `kind` and `apiVersion`, as in the lists of built-in kinds.
     UntypedJson,
-    Protobuf,
+    Protobuf(Features),
     /// The list items are encoded as protobuf, and contain only the objects' metadata.
-    ProtobufMetadata,
+    ProtobufMetadata(Features),
 }
 
 /// One encoded item of a list.
@@ -66,8 +67,8 @@ impl Items {
         match self {
             Self::Json => Item::json(object, 0),
             Self::UntypedJson => Item::json(object, object.untyped_at()),
-            Self::Protobuf => Item::of(object.protobuf(), ProtobufObject::message),
-            Self::ProtobufMetadata => Item::of(object.protobuf(), ProtobufObject::metadata),
+            Self::Protobuf(features) => Item::of(object.protobuf(features), ProtobufObject::message),
+            Self::ProtobufMetadata(features) => Item::of(object.protobuf(features), ProtobufObject::metadata),
         }
     }
 
@@ -75,8 +76,8 @@ impl Items {
         match self {
             Self::Json => object.json_len(),
             Self::UntypedJson => 1 + object.json_len() - object.untyped_at(),
-            Self::Protobuf => object.protobuf_lengths().whole,
-            Self::ProtobufMetadata => object.protobuf_lengths().metadata,
+            Self::Protobuf(features) => object.protobuf_lengths(features).whole,
+            Self::ProtobufMetadata(features) => object.protobuf_lengths(features).metadata,
         }
     }
 

@@ -80,7 +80,7 @@ fn only_default(resource: &Resource, objects: &[Arc<CachedObject>]) -> Result<Op
     let kind = &resource.kind;
     if kind.group != "storage.k8s.io"
         || kind.kind != "StorageClass"
-        || features::current().version() < KubernetesVersion::V1_37
+        || !resource.features.since(KubernetesVersion::V1_37)
     {
         return Ok(None);
     }

@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use api_machinery::{
-    ListMeta, PROTOBUF_LIST_TAIL, ProtobufObject, Status, protobuf_item_head_length, protobuf_list_head,
+    ListMeta, PROTOBUF_LIST_TAIL, ProtobufObject, Schema, Status, protobuf_item_head_length, protobuf_list_head,
     put_protobuf_item_head,
 };
 use bytes::{Bytes, BytesMut};
+use features::Features;
 use http::StatusCode;
 use serde_json::Value;
 
@@ -41,12 +42,12 @@ pub(super) fn object(status: StatusCode, shape: Shape, object: &ProtobufObject) 
 }
 
 /// Renders any value that has an `apiVersion` and a `kind` as a protobuf response.
-pub(super) fn value(status: StatusCode, value: &Value) -> Result<Response, Status> {
-    object(status, Shape::Object, &encode(value)?)
+pub(super) fn value(status: StatusCode, value: &Value, features: Features) -> Result<Response, Status> {
+    object(status, Shape::Object, &encode(value, features)?)
 }
 
-pub(super) fn encode(value: &Value) -> Result<ProtobufObject, Status> {
-    ProtobufObject::encode(value.to_string().as_bytes()).map_err(Status::internal_error)
+pub(super) fn encode(value: &Value, features: Features) -> Result<ProtobufObject, Status> {
+    ProtobufObject::encode(Schema::of(features.version()), value.to_string().as_bytes()).map_err(Status::internal_error)
 }
 
 /// Renders objects as a protobuf list response, or as a list of only their metadata.
@@ -59,13 +60,13 @@ pub(super) async fn list(
 ) -> Result<Response, Status> {
     let (items, api_version, kind) = match cx.accepted.shape {
         Shape::Metadata(version) => {
-            (Items::ProtobufMetadata, format!("meta.k8s.io/{version}"), "PartialObjectMetadataList")
+            (Items::ProtobufMetadata(cx.features), format!("meta.k8s.io/{version}"), "PartialObjectMetadataList")
         }
-        _ => (Items::Protobuf, resource.api_version.clone(), &*resource.kind.list_kind),
+        _ => (Items::Protobuf(cx.features), resource.api_version.clone(), &*resource.kind.list_kind),
     };
     let body = match &resource.conversion {
         None => {
-            let objects = measured(heavy, objects).await?;
+            let objects = measured(heavy, objects, cx.features).await?;
             let length = items.length(&objects);
             let head = protobuf_list_head(&api_version, kind, meta, length);
             let is_light = length < PIECE_BYTES || objects.iter().all(|o| o.keeps_protobuf());
@@ -77,7 +78,7 @@ pub(super) async fn list(
             }
         }
         Some(conversion) => {
-            let converted = Converted { conversion: conversion.clone(), items };
+            let converted = Converted { conversion: conversion.clone(), items, features: cx.features };
             let (length, objects) = converted.clone().measured(heavy, objects).await?;
             let head = protobuf_list_head(&api_version, kind, meta, length);
             let pieces = Box::new(converted.pieces(head, objects));
@@ -89,7 +90,11 @@ pub(super) async fn list(
 
 /// Computes and caches the size that each object has in protobuf, on the thread pool for CPU-heavy work, and returns the same objects. If
 /// the objects whose size is still unknown are small in total, it returns at once without computing anything.
-async fn measured(heavy: &HeavyWork, objects: Vec<Arc<CachedObject>>) -> Result<Vec<Arc<CachedObject>>, Status> {
+async fn measured(
+    heavy: &HeavyWork,
+    objects: Vec<Arc<CachedObject>>,
+    features: Features,
+) -> Result<Vec<Arc<CachedObject>>, Status> {
     let is_new = |object: &&Arc<CachedObject>| object.known_protobuf_lengths().is_none();
     let new = objects.iter().filter(is_new);
     if new.map(|o| o.json_len()).sum::<usize>() < HEAVY_BYTES {
@@ -98,7 +103,7 @@ async fn measured(heavy: &HeavyWork, objects: Vec<Arc<CachedObject>>) -> Result<
     let work = async move {
         for some in objects.chunks(OBJECTS_PER_YIELD) {
             for object in some {
-                object.protobuf_lengths();
+                object.protobuf_lengths(features);
             }
             tokio::task::yield_now().await;
         }
@@ -112,6 +117,7 @@ async fn measured(heavy: &HeavyWork, objects: Vec<Arc<CachedObject>>) -> Result<
 struct Converted {
     conversion: Conversion,
     items: Items,
+    features: Features,
 }
 
 impl Converted {
@@ -120,9 +126,9 @@ impl Converted {
     fn put(&self, stored: &CachedObject, out: &mut BytesMut) -> Result<(), Status> {
         let mut served = stored.parse();
         self.conversion.to_served(&mut served);
-        let encoded = encode(&served)?;
+        let encoded = encode(&served, self.features)?;
         let item = match self.items {
-            Items::ProtobufMetadata => encoded.metadata(),
+            Items::ProtobufMetadata(_) => encoded.metadata(),
             _ => encoded.message(),
         };
         out.reserve(protobuf_item_head_length(item.len()) + item.len());

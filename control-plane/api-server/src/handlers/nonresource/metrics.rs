@@ -23,7 +23,7 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
             page = component.page();
             page.tasks(core.metrics.runtime.metrics().num_alive_tasks());
             build_info(core, &mut page);
-            feature_gates::write(&mut page);
+            feature_gates::write(cx.features, &mut page);
             if component == Component::ApiServer {
                 objects(core, &mut page);
                 flow_control(core, &mut page);
@@ -54,11 +54,11 @@ fn component(query: &str) -> Result<Component, Status> {
 
 fn build_info(core: &Core, page: &mut Page) {
     let platform = format!("{}/{}", std::env::consts::OS, platform());
-    let minor = features::current().version().minor().to_string();
+    let minor = core.settings.features.version().minor().to_string();
     let labels = [
         ("compiler", "rustc"),
         ("git_commit", &core.settings.commit),
-        ("git_version", &core.settings.version),
+        ("git_version", &core.settings.features.version().git_version()),
         ("major", "1"),
         ("minor", &minor),
         ("platform", &platform),

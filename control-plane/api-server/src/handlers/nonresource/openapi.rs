@@ -108,7 +108,7 @@ fn custom_version(served: &RegistrySnapshot, path: &str, out: &mut Vec<u8>) -> O
     let shown: Vec<&Arc<CrdInfo>> = served.crds.values().filter(shows).collect();
     let objects: Vec<Value> = shown.iter().map(|crd| crd.object.parse()).collect();
     let definitions: Vec<(&Crd, &Value)> = shown.iter().map(|crd| &*crd.spec).zip(&objects).collect();
-    Some(structural::write_openapi_v3(&definitions, version, out))
+    Some(structural::write_openapi_v3(&definitions, version, served.table.features(), out))
 }
 
 /// Returns the paths and definitions that custom resources add to the OpenAPI v2 document, which covers all APIs.
@@ -116,7 +116,7 @@ fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
     let mut parts = OpenApiParts::default();
     let shown = served.crds.values().filter(|d| !d.served.is_empty());
     for crd in shown {
-        let (paths, definitions) = structural::openapi_v2(&crd.spec, &crd.object.parse());
+        let (paths, definitions) = structural::openapi_v2(&crd.spec, &crd.object.parse(), served.table.features());
         parts.paths.extend(paths);
         parts.definitions.extend(definitions);
     }

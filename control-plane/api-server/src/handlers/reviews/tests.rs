@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use api_client::fake::Objects;
 use auth::rbac::bootstrap_objects;
+use features::Features;
 
 use super::*;
 use crate::testing::authentication;
 
 fn reviews() -> Reviews {
     let objects = Arc::new(Objects::default());
-    for object in bootstrap_objects() {
+    for object in bootstrap_objects(Features::NEWEST) {
         objects.put("rbac.authorization.k8s.io", object.resource, object.object);
     }
-    Reviews::new(authentication(objects.clone()), Authorization::new(objects))
+    Reviews::new(authentication(objects.clone()), Authorization::new(objects, Features::NEWEST))
 }
 
 fn check(kind: &str, spec: Value, expect: Result<Value, &str>) {

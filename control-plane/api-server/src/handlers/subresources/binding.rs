@@ -1,13 +1,12 @@
 //! Handles `pods/binding`, which assigns a pod to a node. A pod can be bound only once.
 
 use admission::Operation;
-use api_machinery::versions::since;
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, Timestamp, aggregate_message, dns_subdomain_errors,
     format_time, validate_meta_create,
 };
 use auth::RequestInfo;
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::endpoints::body::RequestBody;
@@ -48,7 +47,7 @@ async fn assign(core: &Core, cx: &Context, resource: &Resource, binding: Value) 
     let (operation, object) = (Operation::Create, Some(binding));
     let mut attributes = admission_chain::attributes(cx, resource, operation, object, None, dry_run);
     core.admit(&mut attributes).await?;
-    check(attributes.object.as_ref().unwrap_or(&Value::Null))?;
+    check(attributes.object.as_ref().unwrap_or(&Value::Null), cx.features)?;
     core.validate(&attributes).await?;
     let binding = attributes.object.unwrap_or_default();
     let change = |pod: &Value| bound(resource, pod, &binding);
@@ -62,7 +61,7 @@ async fn assign(core: &Core, cx: &Context, resource: &Resource, binding: Value) 
 /// # Errors
 ///
 /// Fails if the target is not a node, or if the pod would become invalid.
-fn check(binding: &Value) -> Result<(), Status> {
+fn check(binding: &Value, features: Features) -> Result<(), Status> {
     let mut errors = Vec::new();
     let target = FieldPath::root("target");
     let kind = binding.text(&["target", "kind"]);
@@ -72,7 +71,7 @@ fn check(binding: &Value) -> Result<(), Status> {
     }
     match binding.text(&["target", "name"]) {
         "" => errors.push(FieldError::required(&target.child("name"), "")),
-        node if errors.is_empty() && since(KubernetesVersion::V1_37) => {
+        node if errors.is_empty() && features.since(KubernetesVersion::V1_37) => {
             let invalid = |why| FieldError::invalid(&target.child("name"), node, why);
             errors.extend(dns_subdomain_errors(node).into_iter().map(invalid));
             errors.extend(copied_metadata_errors(binding));
@@ -131,10 +130,9 @@ mod tests {
 
     #[test]
     fn pod_binding_needs_a_valid_node_name_and_valid_labels() {
-        features::set(features::Features::of(KubernetesVersion::V1_37));
         for (node, label, expected) in [("n", "a", ""), ("N", "a", "target.name"), ("n", "a b", "metadata.labels")] {
             let binding = json!({"metadata": {"labels": {"l": label}}, "target": {"name": node}});
-            let message = check(&binding).err().map(|status| status.message).unwrap_or_default();
+            let message = check(&binding, Features::NEWEST).err().map(|status| status.message).unwrap_or_default();
             assert_eq!(message.split(':').next(), Some(expected), "{message}");
         }
     }

@@ -5,10 +5,9 @@
 use std::sync::Arc;
 
 use admission::{DeleteOptions, Operation};
-use api_machinery::versions::since;
 use api_machinery::{LabelSelector, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time};
 use bytes::Bytes;
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::endpoints::body::RequestBody;
@@ -32,12 +31,12 @@ const DISRUPTED_PODS_LIMIT: usize = 2000;
 pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let dry_run = cx.query.dry_run("CreateOptions")?;
     let body = body.read().await?;
-    let (mut eviction, _) = decoding::parse(cx.content_type(), &body, &EXPECTED)?;
+    let (mut eviction, _) = decoding::parse(cx.content_type(), &body, &EXPECTED, cx.features)?;
     if eviction.api_version() == "policy/v1beta1" {
         eviction.set(&["apiVersion"], EXPECTED.api_version);
     }
-    decoding::check_kind(&mut eviction, &EXPECTED)?;
-    virtual_resources::typed(&EXPECTED, &mut eviction)?;
+    decoding::check_kind(&mut eviction, &EXPECTED, cx.features)?;
+    virtual_resources::typed(&EXPECTED, &mut eviction, cx.features)?;
     // Bad input is rejected before any webhook is called.
     let dry_run = dry_run | options_of(cx, &eviction)?.dry_run;
     let (operation, eviction) = (Operation::Create, Some(eviction));
@@ -54,7 +53,7 @@ fn options_of(cx: &Context, eviction: &Value) -> Result<DeleteOptions, Status> {
     if eviction.name() != cx.info.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    crate::endpoints::options::delete_options(eviction.field(&["deleteOptions"]), &cx.query)
+    crate::endpoints::options::delete_options(eviction.field(&["deleteOptions"]), &cx.query, cx.features)
 }
 
 async fn evict(core: &Core, cx: &Context, resource: &Resource, options: &DeleteOptions) -> Result<Bytes, Status> {
@@ -188,7 +187,7 @@ async fn take_from_budget(
             return Ok(Obstacle::Unhealthy(budget.name().to_owned()));
         }
     }
-    charge(&mut object, pod.name())?;
+    charge(&mut object, pod.name(), cx.features)?;
     if dry_run {
         return Ok(Obstacle::Nothing);
     }
@@ -205,7 +204,7 @@ async fn take_from_budget(
 }
 
 /// Decrements `disruptionsAllowed` of the PodDisruptionBudget for the eviction of `pod`. Fails if the budget allows no disruption.
-fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
+fn charge(budget: &mut Value, pod: &str, features: Features) -> Result<(), Status> {
     let name = budget.name().to_owned();
     if budget.number(&["status", "observedGeneration"]).unwrap_or(0) < budget.generation() {
         return Err(still_processed(&name));
@@ -213,7 +212,7 @@ fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
     let allowed = budget.number(&["status", "disruptionsAllowed"]).unwrap_or(0);
     let forbidden = |why: String| {
         let status = Status::forbidden("policy", "poddisruptionbudget", &name, &why);
-        if !since(KubernetesVersion::V1_37) {
+        if !features.since(KubernetesVersion::V1_37) {
             return Err(status);
         }
         Err(status.with_cause(StatusCause {
@@ -285,9 +284,8 @@ mod tests {
 
     #[test]
     fn forbidden_eviction_reports_the_disruption_budget_as_its_cause() {
-        features::set(features::Features::of(KubernetesVersion::V1_37));
         let mut budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": -1}});
-        let status = charge(&mut budget, "p").expect_err("refused");
+        let status = charge(&mut budget, "p", Features::NEWEST).expect_err("refused");
         let status = serde_json::to_value(status).expect("plain data");
         assert_eq!(status["details"]["causes"][0]["reason"], "DisruptionBudget");
     }

@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 
-use api_machinery::versions::since;
 use api_machinery::{ObjectExt, Status, go_quote};
 use auth::decode;
 use dialer::{AllowedAddress, Target, is_address_of, skip_verify_config};
@@ -91,7 +90,7 @@ pub(super) async fn service(
     let none = || Status::service_unavailable(format!("no endpoints available for service {name:?}"));
     let slices = core.dialer.slices(&cx.info.namespace, name);
     // Endpoints that a user wrote have no slices until they are mirrored.
-    let endpoints = if since(KubernetesVersion::V1_37) && !slices.is_empty() {
+    let endpoints = if cx.features.since(KubernetesVersion::V1_37) && !slices.is_empty() {
         json!({"subsets": slices.iter().map(|slice| subset_of(slice)).collect::<Value>()})
     } else {
         stored(core, cx, "endpoints", name)?.ok_or_else(none)?

@@ -7,6 +7,7 @@ use api_machinery::{ObjectExt, Reason, Status, query_bool};
 use auth::{RequestInfo, query_pairs};
 use bytes::Bytes;
 use dialer::{AllowedAddress, Target};
+use features::Gate;
 use http::StatusCode;
 use serde_json::Value;
 
@@ -89,7 +90,7 @@ pub(super) async fn port_forward(
 
 /// Authorizes the verb `create`, so that a stream opened by a GET (WebSocket) needs the same permission as one opened by a POST.
 fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
-    if !features::enabled(features::Gate::AuthorizePodWebsocketUpgradeCreatePermission) {
+    if !cx.features.enabled(Gate::AuthorizePodWebsocketUpgradeCreatePermission) {
         return Ok(());
     }
     let info = RequestInfo { verb: "create", ..cx.info.clone() };

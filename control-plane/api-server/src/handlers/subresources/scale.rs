@@ -2,8 +2,8 @@
 //! autoscalers).
 
 use api_machinery::{
-    FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status, StrictError, TypeId,
-    apply, apply_merge_patch, scale_columns, strict_decoding_message, update_managed_fields,
+    BuiltInType, FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status,
+    StrictError, apply, apply_merge_patch, scale_columns, strict_decoding_message, update_managed_fields,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ impl ScalePatch {
         };
         let mut scale = patched.clone();
         // A patch may have put anything anywhere: a text must not count as no replicas.
-        let unknown = virtual_resources::typed(&EXPECTED, &mut scale)
+        let unknown = virtual_resources::typed(&EXPECTED, &mut scale, cx.features)
             .map_err(|status| self.patch.invalid(&patched, &status.message))?;
         let found: Vec<StrictError> = self.duplicates.iter().cloned().chain(unknown).collect();
         if self.validation == FieldValidation::Strict && !found.is_empty() {
@@ -110,8 +110,7 @@ impl ScaleUpdate {
     /// Returns the object `current` with the replica count that this scale request asks for. Its `managedFields` are updated to show who
     /// now owns the replica count.
     fn write(&self, cx: &Context, resource: &Resource, current: &Value) -> Result<Value, Status> {
-        let object_type = Schema::global()
-            .kind("autoscaling", "v1", EXPECTED.kind)
+        let object_type = BuiltInType::of(Schema::of(cx.features.version()), "autoscaling", "v1", EXPECTED.kind)
             .ok_or_else(|| Status::internal_error("the type Scale is unknown"))?;
         let owners = ScaleHandler {
             api_version: &resource.api_version,
@@ -141,7 +140,7 @@ impl ScaleUpdate {
         &self,
         cx: &Context,
         resource: &Resource,
-        writer: &FieldManager<'_, TypeId>,
+        writer: &FieldManager<'_, BuiltInType>,
         current: &Value,
         mut live: Value,
     ) -> Result<Value, Status> {
@@ -158,7 +157,7 @@ impl ScaleUpdate {
                 }
                 let force = field_manager::is_forced(cx)?;
                 let mut applied = apply(writer, Some(&live), config, force).map_err(field_manager::rejection)?;
-                virtual_resources::typed(&EXPECTED, &mut applied)?;
+                virtual_resources::typed(&EXPECTED, &mut applied, cx.features)?;
                 applied
             }
         };

@@ -4,6 +4,7 @@ use api_client::Verb;
 use api_machinery::KindTable;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use features::Features;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
@@ -97,7 +98,7 @@ fn kept_metadata(kind: &str) -> &'static [&'static str] {
 #[tokio::test]
 async fn status_update_changes_only_the_fields_that_upstream_allows() {
     let cluster = Cluster::start().await;
-    let kinds = KindTable::builtin();
+    let kinds = KindTable::of(Features::NEWEST);
     let wanted = json!({
         "annotations": {"x": "new"},
         "finalizers": ["example.com/new"],

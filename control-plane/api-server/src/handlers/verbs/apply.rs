@@ -54,7 +54,7 @@ pub(super) async fn apply_object(
         let unknown = decoding::complete_applied(resource, &mut object)?;
         let strict: Vec<StrictError> = repeated.iter().cloned().chain(unknown).collect();
         decoding::report(cx, validation, &strict, &expected)?;
-        decoding::check_kind(&mut object, &expected)?;
+        decoding::check_kind(&mut object, &expected, cx.features)?;
         prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
         prepare::check_name(&object, &cx.info.name)?;
         Ok::<_, Status>((object, strict))

@@ -44,7 +44,7 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: Re
     let deleted = delete_object(core, cx, resource, &cx.info.name, &options, &|_| Ok(())).await?;
     if deleted.removed && !resource.strategy_options.returns_deleted {
         let status = gone(resource, &cx.info.name, &deleted.uid);
-        let status = render::with_version_of(&deleted.json, status);
+        let status = render::with_version_of(&deleted.json, status, cx.features);
         return render::value(cx, StatusCode::OK, &status);
     }
     let accepted = !deleted.removed && options.orphan_dependents == Some(false);
@@ -56,10 +56,10 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: Re
 pub(super) async fn options(cx: &Context, body: RequestBody) -> Result<DeleteOptions, Status> {
     let body = body.read().await?;
     if body.is_empty() {
-        return crate::endpoints::options::delete_options(None, &cx.query);
+        return crate::endpoints::options::delete_options(None, &cx.query, cx.features);
     }
-    let (value, _) = decoding::parse(cx.content_type(), &body, &OPTIONS)?;
-    crate::endpoints::options::delete_options(Some(&value), &cx.query)
+    let (value, _) = decoding::parse(cx.content_type(), &body, &OPTIONS, cx.features)?;
+    crate::endpoints::options::delete_options(Some(&value), &cx.query, cx.features)
 }
 
 /// A check of an object before it is deleted. An error prevents the deletion.

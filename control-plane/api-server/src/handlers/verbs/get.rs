@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use api_machinery::versions::since;
 use api_machinery::{Status, go_quote};
 use features::KubernetesVersion;
 
@@ -16,7 +15,7 @@ use crate::storage::scope::ReadRevision;
 
 pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let stated = cx.query.revision().map_err(|invalid| {
-        if !since(KubernetesVersion::V1_37) {
+        if !cx.features.since(KubernetesVersion::V1_37) {
             return invalid;
         }
         Status::bad_request(format!("invalid resource version: {}", go_quote(&cx.query.resource_version)))

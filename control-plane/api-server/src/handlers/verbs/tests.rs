@@ -1,6 +1,7 @@
 //! Tests what users with few permissions can do through the handlers of the API verbs, such as update and patch.
 
 use api_client::Verb;
+use features::Features;
 use serde_json::{Value, json};
 
 use crate::testing::cluster::{APPLY, Cluster, JSON, MERGE, STRATEGIC};
@@ -50,7 +51,7 @@ async fn update_or_patch_permission_does_not_allow_creating_an_object() {
 #[tokio::test]
 async fn a_request_to_a_subresource_never_creates_a_missing_object() {
     let cluster = Cluster::start().await;
-    let kinds = api_machinery::KindTable::builtin();
+    let kinds = api_machinery::KindTable::of(Features::NEWEST);
     let mut tried = 0;
     for kind in kinds.iter().filter(|kind| kind.is_stored()) {
         let version = kind.api_version(&kind.versions[0]);

@@ -104,8 +104,8 @@ async fn response(
     let mut rejection = Ok(rejection);
     let mut response = Response::new(StatusCode::OK, content_type, ResponseBody::Stream(events));
     if cx.query.send_initial_events == Some(true)
-        && features::enabled(Gate::WatchListCompression)
-        && compression::is_accepted(&cx.headers)
+        && cx.features.enabled(Gate::WatchListCompression)
+        && compression::is_accepted(&cx.headers, cx.features)
     {
         compression::compress_stream(&mut response);
         // No event can follow a lost part of a gzip stream.

@@ -94,7 +94,7 @@ impl WatchForm {
     /// Encodes a watch event for a cached object.
     fn stored(&self, event_type: EventType, object: &CachedObject, first: bool) -> Bytes {
         if self.is_stored_protobuf() {
-            self.protobuf(event_type, &object.protobuf())
+            self.protobuf(event_type, &object.protobuf(self.resource.features))
         } else {
             self.line(event_type, &object.json(), first)
         }
@@ -105,7 +105,7 @@ impl WatchForm {
             return event_line(event_type, json);
         }
         if self.is_stored_protobuf() {
-            return self.protobuf(event_type, &recent_protobuf(json));
+            return self.protobuf(event_type, &recent_protobuf(json, self.resource.features));
         }
         match render::event_object(&self.resource, self.accepted, &self.include_object, first, json) {
             Ok(object) => self.written(event_type.as_str(), &object),
@@ -123,7 +123,7 @@ impl WatchForm {
 
     fn written(&self, event_type: &str, object: &Value) -> Bytes {
         if self.accepted.format == Format::Protobuf {
-            let encoded = render::encoded(object).unwrap_or_default();
+            let encoded = render::encoded(object, self.resource.features).unwrap_or_default();
             return protobuf_event(event_type, encoded.bytes());
         }
         Bytes::from(format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n"))
@@ -144,7 +144,7 @@ impl WatchForm {
         let id = self.id.wrapping_add(event_type as u64 * 2 + u64::from(first));
         event.rendition(id, || match (event_type, &event.current) {
             (EventType::Added | EventType::Modified, Some(object)) if self.is_stored_protobuf() => {
-                self.protobuf(event_type, &object.recent_protobuf())
+                self.protobuf(event_type, &object.recent_protobuf(self.resource.features))
             }
             _ => match event.object(event_type) {
                 Some((_, json)) => self.line(event_type, &json, first),

@@ -50,8 +50,7 @@ fn unpack_metrics(object: &Value, annotation: &str, of: Section) -> Option<Vec<V
 
 /// Decodes a value that a client wrote in an annotation of a `v1` HorizontalPodAutoscaler, as the `v2` field at `path`. Returns `None` if
 /// the value does not fit that field's type.
-fn fitting(path: &[&str], value: impl Into<Value>) -> Option<Value> {
-    let schema = Schema::global();
+fn fitting(schema: &Schema, path: &[&str], value: impl Into<Value>) -> Option<Value> {
     let mut object = json!({});
     object.set(path, value);
     let autoscaler = schema.kind("autoscaling", "v2", "HorizontalPodAutoscaler")?;
@@ -59,9 +58,9 @@ fn fitting(path: &[&str], value: impl Into<Value>) -> Option<Value> {
     object.remove_field(path)
 }
 
-fn to_stored(object: &mut Value) {
+fn to_stored(object: &mut Value, schema: &Schema) {
     let written = unpack_metrics(object, METRICS, Section::Spec);
-    let mut measured = match written.and_then(|list| fitting(&["spec", "metrics"], list)) {
+    let mut measured = match written.and_then(|list| fitting(schema, &["spec", "metrics"], list)) {
         Some(Value::Array(list)) => list,
         _ => Vec::new(),
     };
@@ -82,7 +81,7 @@ fn to_stored(object: &mut Value) {
         (["status", "conditions"], unpack(object, CONDITIONS)),
         (["spec", "behavior"], behavior),
     ] {
-        if let Some(value) = value.and_then(|value| fitting(&path, value)) {
+        if let Some(value) = value.and_then(|value| fitting(schema, &path, value)) {
             object.set(&path, value);
         }
     }
@@ -183,14 +182,14 @@ mod tests {
             behavior
                 .starts_with(r#"{"ScaleUp":null,"ScaleDown":{"StabilizationWindowSeconds":null,"SelectPolicy":"Max""#)
         );
-        to_stored(&mut object);
+        to_stored(&mut object, Schema::newest());
         assert_eq!(object, stored());
     }
 
     #[test]
     fn malformed_autoscaler_annotations_are_ignored_in_conversion() {
         let mut object = json!({"metadata": {"annotations": {METRICS: "[{\"type\":5}", BEHAVIOR: "{\"ScaleUp\":[]}"}}, "spec": {"maxReplicas": 3}});
-        to_stored(&mut object);
+        to_stored(&mut object, Schema::newest());
         assert_eq!(object["spec"], json!({"maxReplicas": 3, "metrics": [cpu_metric(80.into())]}));
         assert_eq!(object.annotations(), None);
     }

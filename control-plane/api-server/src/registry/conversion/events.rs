@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/apis/events/v1/conversion.go`.
 
+use api_machinery::Schema;
 use serde_json::Value;
 
 use super::ConversionFuncs;
@@ -19,7 +20,7 @@ const FIELDS: [(&str, &str); 7] = [
     ("reportingController", "reportingComponent"),
 ];
 
-fn to_stored(object: &mut Value) {
+fn to_stored(object: &mut Value, _: &Schema) {
     rename(object, "v1", |(new, old)| (new, old));
 }
 
@@ -53,7 +54,7 @@ mod tests {
     fn an_event_round_trips_through_the_storage_version() {
         let new = json!({"apiVersion": "events.k8s.io/v1", "note": "n", "regarding": {"kind": "Pod"}, "reason": "R"});
         let mut event = new.clone();
-        to_stored(&mut event);
+        to_stored(&mut event, Schema::newest());
         assert_eq!(
             event,
             json!({"apiVersion": "v1", "message": "n", "involvedObject": {"kind": "Pod"}, "reason": "R"})

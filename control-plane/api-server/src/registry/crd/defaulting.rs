@@ -81,6 +81,7 @@ pub(crate) fn with_defaults(
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use serde_json::json;
     use structural::Crd;
 
@@ -92,7 +93,7 @@ mod tests {
         let text = json!({"type": "string", "default": "x".repeat(100)});
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"text": text}}});
         let versions = json!([{"name": "v2", "storage": true, "schema": schema}]);
-        let spec = Crd::new(&json!({"spec": {"group": "a.b", "versions": versions}}));
+        let spec = Crd::new(&json!({"spec": {"group": "a.b", "versions": versions}}), Features::NEWEST);
         let mut budget = GrowthBudget(200);
         let entry = Entry {
             key: "/a".into(),

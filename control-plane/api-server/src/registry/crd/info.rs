@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use admission::WebhookServers;
 use api_machinery::{FieldSelectorErrors, Kind, ObjectExt, STORAGE_ROOT, Subresource, Text, Verb, Verbs};
+use features::Features;
 use serde_json::Value;
 use structural::{Crd, Version, condition};
 
@@ -30,8 +31,14 @@ pub(crate) struct CrdInfo {
 }
 
 impl CrdInfo {
-    pub fn new(object: Arc<CachedObject>, value: &Value, caches: &Caches, webhooks: &WebhookServers) -> Self {
-        let spec = Arc::new(Crd::with_text(value, object.json().into_owned()));
+    pub fn new(
+        object: Arc<CachedObject>,
+        value: &Value,
+        caches: &Caches,
+        webhooks: &WebhookServers,
+        features: Features,
+    ) -> Self {
+        let spec = Arc::new(Crd::with_text(value, object.json().into_owned(), features));
         let name = object.name();
         let crd_state = CrdState::new(name, object.revision, spec.terminating);
         let prefix = prefix(&spec);
@@ -56,7 +63,7 @@ impl CrdInfo {
         let all = Arc::new(CustomVersions { spec: crd.spec.clone(), converter: converter.clone() });
         let resource = |version: &Arc<Version>| {
             let kind = kind(&crd.spec, version, &stored, &state, &prefix);
-            crd.resource(kind, version, &stored, &all)
+            crd.resource(kind, version, &stored, &all, features)
         };
         let is_plain = converter.is_none() || crd.holds_only(&stored, value);
         let served = |version: &Arc<Version>| {
@@ -98,6 +105,7 @@ impl CrdInfo {
         version: &Arc<Version>,
         stored: &Arc<Version>,
         all: &Arc<CustomVersions>,
+        features: Features,
     ) -> Resource {
         let conversion = (version.name != stored.name)
             .then(|| Conversion::Custom { served: version.clone(), stored: stored.clone() });
@@ -115,6 +123,7 @@ impl CrdInfo {
             types: Types::Custom(version.clone()),
             crd_state: Some(self.crd_state.clone()),
             versions: Some(all.clone()),
+            features,
         }
     }
 

@@ -11,7 +11,7 @@ use structural::Merge;
 
 static METADATA: LazyLock<TypeId> = LazyLock::new(|| {
     let name = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
-    let id = Schema::global().named(name);
+    let id = Schema::newest().named(name);
     id.expect("metadata has a built-in type")
 });
 
@@ -44,7 +44,7 @@ impl<'s> ObjectType for CustomType<'s> {
 impl<'s> CustomNode<'s> {
     fn new(cursor: structural::Cursor<'s>) -> Self {
         match cursor.merge() {
-            Merge::Metadata => Self::BuiltIn(Node::new(*METADATA)),
+            Merge::Metadata => Self::BuiltIn(Node::new(Schema::newest(), *METADATA)),
             _ => Self::Schema(cursor),
         }
     }

@@ -7,6 +7,7 @@ use api_client::{Client, ObjectReader, Verb};
 use api_machinery::{ObjectExt, Status};
 use auth::rbac::{BootstrapObject, aggregated_rules, bootstrap_objects, reconciled};
 use bytes::Bytes;
+use features::Features;
 use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -19,8 +20,12 @@ const CONCURRENT: usize = 32;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 /// Creates or updates the default RBAC roles and bindings. `client` must have superuser permissions.
-pub(crate) async fn ensure_default_roles(client: &Client, reader: &dyn ObjectReader) -> Result<(), Status> {
-    let policy = with_aggregated_rules(bootstrap_objects());
+pub(crate) async fn ensure_default_roles(
+    client: &Client,
+    reader: &dyn ObjectReader,
+    features: Features,
+) -> Result<(), Status> {
+    let policy = with_aggregated_rules(bootstrap_objects(features));
     futures::stream::iter(policy)
         .map(|wanted| async move { ensure_policy(client, reader, &wanted).await })
         .buffer_unordered(CONCURRENT)
@@ -183,12 +188,12 @@ mod tests {
         let calls = Arc::new(Calls::default());
         let client = Client::new(calls.clone(), api_client::User::api_server());
         let ensure = async || {
-            ensure_default_roles(&client, &*objects).await.expect("roles");
+            ensure_default_roles(&client, &*objects, Features::NEWEST).await.expect("roles");
             ensure_security_objects(&client, &*objects, &pki, Some("https://x")).await.expect("ConfigMaps");
         };
         ensure().await;
         let made = calls.take();
-        assert_eq!(made.len(), bootstrap_objects().len() + 3);
+        assert_eq!(made.len(), bootstrap_objects(Features::NEWEST).len() + 3);
         let admin = made.iter().find(|(_, o)| o.name() == "admin" && o.kind() == "ClusterRole").expect("admin");
         assert!(admin.1.list(&["rules"]).len() > 20, "aggregated at once");
         for (path, object) in made {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api_client::{Backend, Call, Client, User, Verb};
+use features::Features;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -47,8 +48,8 @@ impl Cluster {
                 advertise_address: "127.0.0.1:6443".parse().expect("address"),
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
                 service_ranges: Default::default(),
-                version: "v1.36.0".into(),
                 commit: "test".into(),
+                features: Features::NEWEST,
             },
             extensions: Vec::new(),
             health: Default::default(),

@@ -365,6 +365,9 @@ fn custom_resource(key: &str) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
+
+    use features::Features;
+
     use super::*;
     use crate::storage::memory::MemoryStore;
     use crate::storage::scope::Scope;
@@ -386,7 +389,7 @@ mod tests {
 
     #[test]
     fn watch_cache_of_a_custom_resource_is_removed_once_it_has_no_objects_history_or_users() {
-        let caches = Caches::new(Arc::new(MemoryStore::default()), &KindTable::builtin());
+        let caches = Caches::new(Arc::new(MemoryStore::default()), &KindTable::of(Features::NEWEST));
         let prefix = custom_prefix("example.com", "widgets");
         let key = Bytes::from(format!("{prefix}a"));
         let apply = |revision, current| {
@@ -424,7 +427,7 @@ mod tests {
     async fn watch_cache_of_a_new_key_prefix_has_the_objects_stored_before_its_first_read() {
         let store = MemoryStore::default();
         put(&store, "/registry/example.com/widgets/before").await;
-        let caches = Arc::new(Caches::new(Arc::new(store.clone()), &KindTable::builtin()));
+        let caches = Arc::new(Caches::new(Arc::new(store.clone()), &KindTable::of(Features::NEWEST)));
         let (feed, stop) = (caches.clone(), CancellationToken::new());
         let stopped = stop.clone();
         let running = tokio::spawn(async move { feed.run(stopped).await });

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use api_machinery::{ObjectMutExt, ProtobufObject, parse_stored, scan};
+use api_machinery::{ObjectMutExt, ProtobufObject, Schema, parse_stored, scan};
 use bytes::{BufMut, Bytes, BytesMut};
+use features::Features;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -186,14 +187,14 @@ impl CachedObject {
 
     /// Returns the object's protobuf encoding. The encoding is cached and shared by all readers, unless the memory limit for cached
     /// encodings is reached. It is empty if the object's bytes are not JSON.
-    pub fn protobuf(&self) -> Cow<'_, ProtobufObject> {
-        self.protobuf_or(|| self.encode())
+    pub fn protobuf(&self, features: Features) -> Cow<'_, ProtobufObject> {
+        self.protobuf_or(|| self.encode(features))
     }
 
     /// Like [`Self::protobuf`], but for an object that was just written. It reuses the protobuf encoding that was made for the writer, if
     /// there is one.
-    pub fn recent_protobuf(&self) -> Cow<'_, ProtobufObject> {
-        self.protobuf_or(|| super::recent_protobuf(&self.json()))
+    pub fn recent_protobuf(&self, features: Features) -> Cow<'_, ProtobufObject> {
+        self.protobuf_or(|| super::recent_protobuf(&self.json(), features))
     }
 
     fn protobuf_or(&self, encode: impl FnOnce() -> ProtobufObject) -> Cow<'_, ProtobufObject> {
@@ -206,13 +207,13 @@ impl CachedObject {
         Cow::Owned(object)
     }
 
-    fn encode(&self) -> ProtobufObject {
-        ProtobufObject::encode(&self.json()).unwrap_or_default()
+    fn encode(&self, features: Features) -> ProtobufObject {
+        ProtobufObject::encode(Schema::of(features.version()), &self.json()).unwrap_or_default()
     }
 
     /// Returns the lengths of the protobuf encoding. The object is encoded at most once for this purpose.
-    pub fn protobuf_lengths(&self) -> Lengths {
-        let make = || Box::new(Encoded::new(&self.encode()));
+    pub fn protobuf_lengths(&self, features: Features) -> Lengths {
+        let make = || Box::new(Encoded::new(&self.encode(features)));
         self.protobuf.get_or_init(make).lengths
     }
 
@@ -356,9 +357,9 @@ mod tests {
             );
             let map = object(stored.leak(), 7);
             assert_eq!(map.known_protobuf_lengths(), None);
-            let lengths = map.protobuf_lengths();
+            let lengths = map.protobuf_lengths(Features::NEWEST);
             assert_eq!(map.keeps_protobuf(), is_kept);
-            let form = map.protobuf();
+            let form = map.protobuf(Features::NEWEST);
             assert_eq!(matches!(form, Cow::Borrowed(_)), is_kept);
             assert_eq!((form.message().len(), form.metadata().len()), (lengths.whole, lengths.metadata));
             assert!(lengths.whole > length);

@@ -90,6 +90,7 @@ fn encode(bytes: &[u8], out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use features::Features;
     use proptest::prelude::*;
     use serde_json::json;
 
@@ -120,7 +121,7 @@ mod tests {
             prop_assert_eq!(packed.json_at(10), plain.json_at(10));
             prop_assert_eq!(packed.labels(), plain.labels());
             prop_assert_eq!(packed.field("type"), plain.field("type"));
-            prop_assert_eq!(packed.protobuf().bytes().clone(), plain.protobuf().bytes().clone());
+            prop_assert_eq!(packed.protobuf(Features::NEWEST).bytes().clone(), plain.protobuf(Features::NEWEST).bytes().clone());
         }
     }
 

@@ -2,6 +2,7 @@
 
 use api_machinery::KindTable;
 use auth::RequestInfo;
+use features::Features;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -22,7 +23,7 @@ fn cached(object: &Value) -> CachedObject {
 }
 
 fn pods() -> std::sync::Arc<Kind> {
-    let table = KindTable::builtin();
+    let table = KindTable::of(Features::NEWEST);
     table.group_resource("", "pods").expect("pods").clone()
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api_client::fake::Objects;
+use features::Features;
 use http::{HeaderName, HeaderValue, Method};
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ const PODS: &str = "/api/v1/namespaces/a/pods";
 /// Returns an authorizer under which the user jane has `rules` cluster-wide.
 fn authorization(rules: Value) -> Authorization {
     let objects = Arc::new(Objects::default());
-    for object in bootstrap_objects() {
+    for object in bootstrap_objects(Features::NEWEST) {
         objects.put(RBAC, object.resource, object.object);
     }
     let role = json!({"metadata": {"name": "jane"}, "rules": rules});
@@ -29,7 +30,7 @@ fn authorization(rules: Value) -> Authorization {
     });
     objects.put(RBAC, "clusterroles", role);
     objects.put(RBAC, "clusterrolebindings", binding);
-    Authorization::new(objects)
+    Authorization::new(objects, Features::NEWEST)
 }
 
 fn user(name: &str, groups: &[&str]) -> UserInfo {

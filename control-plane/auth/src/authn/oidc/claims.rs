@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use api_machinery::dns_subdomain_errors;
 use config_files::{ConfigError, each, require};
+use features::Features;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -52,11 +53,16 @@ enum Mapping {
 }
 
 impl Mapping {
-    fn new(spec: MappingSpec) -> Result<Option<Self>, ConfigError> {
+    fn new(spec: MappingSpec, features: Features) -> Result<Option<Self>, ConfigError> {
         if !spec.expression.is_empty() {
             require(spec.claim.is_empty(), "claim", NOT_BOTH)?;
             require(spec.prefix.is_none(), "prefix", NOT_BOTH)?;
-            return Ok(Some(Self::Expression(Expression::new("expression", &spec.expression, Variable::Claims)?)));
+            return Ok(Some(Self::Expression(Expression::new(
+                "expression",
+                &spec.expression,
+                Variable::Claims,
+                features,
+            )?)));
         }
         match (spec.claim, spec.prefix) {
             (name, _) if name.is_empty() => Ok(None),
@@ -100,12 +106,12 @@ enum Rule {
 }
 
 impl Rule {
-    fn new(spec: RuleSpec, variable: Variable) -> Result<Self, ConfigError> {
+    fn new(spec: RuleSpec, variable: Variable, features: Features) -> Result<Self, ConfigError> {
         if spec.expression.is_empty() && !spec.claim.is_empty() && matches!(variable, Variable::Claims) {
             require(spec.message.is_empty(), "message", "must not be set together with claim")?;
             return Ok(Self::Claim { name: spec.claim, value: spec.required_value });
         }
-        let condition = Expression::condition(&spec.expression, variable)?;
+        let condition = Expression::condition(&spec.expression, variable, features)?;
         require(spec.claim.is_empty(), "claim", NOT_BOTH)?;
         require(spec.required_value.is_empty(), "requiredValue", NOT_BOTH)?;
         Ok(Self::Expression { condition, message: spec.message })
@@ -136,6 +142,7 @@ impl ClaimMapper {
         mut spec: MappingsSpec,
         claim_rules: Vec<RuleSpec>,
         user_rules: Vec<RuleSpec>,
+        features: Features,
     ) -> Result<Self, ConfigError> {
         let checks_email = (claim_rules.iter().map(|rule| &rule.expression))
             .chain(spec.extra.iter().map(|extra| &extra.value_expression))
@@ -148,12 +155,13 @@ impl ClaimMapper {
         )?;
         require(spec.uid.prefix.is_none(), "claimMappings.uid.prefix", "unknown field")?;
         spec.uid.prefix = spec.uid.expression.is_empty().then(String::new);
-        let mapping =
-            |field: &str, spec| Mapping::new(spec).map_err(|error| error.below(format!("claimMappings.{field}")));
+        let mapping = |field: &str, spec| {
+            Mapping::new(spec, features).map_err(|error| error.below(format!("claimMappings.{field}")))
+        };
         let username = mapping("username", spec.username)?;
         let mut keys = HashSet::new();
         Ok(Self {
-            claim_rules: each("claimValidationRules", claim_rules, |rule| Rule::new(rule, Variable::Claims))?,
+            claim_rules: each("claimValidationRules", claim_rules, |rule| Rule::new(rule, Variable::Claims, features))?,
             username: username
                 .ok_or_else(|| ConfigError::field("claimMappings.username", "needs claim or expression"))?,
             groups: mapping("groups", spec.groups)?,
@@ -161,10 +169,10 @@ impl ClaimMapper {
             extra: each("claimMappings.extra", spec.extra, |extra| {
                 validate_extra_key(&extra.key)?;
                 require(keys.insert(extra.key.clone()), "key", "another item has the same")?;
-                let value = Expression::new("valueExpression", &extra.value_expression, Variable::Claims)?;
+                let value = Expression::new("valueExpression", &extra.value_expression, Variable::Claims, features)?;
                 Ok((extra.key, Mapping::Expression(value)))
             })?,
-            user_rules: each("userValidationRules", user_rules, |rule| Rule::new(rule, Variable::User))?,
+            user_rules: each("userValidationRules", user_rules, |rule| Rule::new(rule, Variable::User, features))?,
         })
     }
 

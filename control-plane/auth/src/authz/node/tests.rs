@@ -78,7 +78,7 @@ fn decide(user: &UserInfo, request: &str, field_selector: &str) -> Decision {
     let (group, rest) = rest.split_once(':').unwrap_or(("", rest));
     let mut parts = rest.split('/').chain(std::iter::repeat(""));
     let [namespace, resource, name, subresource] = std::array::from_fn(|_| parts.next().unwrap_or_default());
-    NodeAuthorizer::new(reader()).decide(
+    NodeAuthorizer::new(reader(), Features::NEWEST).decide(
         user,
         &AccessQuery {
             verb,

@@ -1,6 +1,7 @@
 //! Tests RBAC decisions from roles and bindings, and that they follow changes.
 
 use api_client::fake::Objects;
+use features::Features;
 use serde_json::json;
 
 use super::*;
@@ -12,7 +13,7 @@ fn user(name: &str, groups: &[&str]) -> UserInfo {
 
 fn cluster() -> (Arc<Objects>, Rbac) {
     let objects = Arc::new(Objects::default());
-    for object in bootstrap_objects() {
+    for object in bootstrap_objects(Features::NEWEST) {
         objects.put(GROUP, object.resource, object.object);
     }
     (objects.clone(), Rbac::new(objects))

@@ -34,7 +34,8 @@ pub(super) struct Rules {
 
 impl Rules {
     pub(super) fn watch(context: &Context, claims: &Informer<ResourceClaim>, queue: &Queue) -> Self {
-        let informer = features::enabled(Gate::DRADeviceTaintRules).then(|| context.informer::<DeviceTaintRule>());
+        let informer =
+            context.options.features.enabled(Gate::DRADeviceTaintRules).then(|| context.informer::<DeviceTaintRule>());
         let evicted: Arc<Mutex<HashMap<String, usize>>> = Arc::default();
         if let Some(rules) = &informer {
             let (claims, keys, evicted) = (claims.clone(), queue.clone(), evicted.clone());

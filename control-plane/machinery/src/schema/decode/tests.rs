@@ -1,26 +1,27 @@
 //! Table-driven tests of decoding objects by their schema.
 
+use features::KubernetesVersion;
 use serde_json::json;
 
 use super::*;
 
 fn id(api: &str) -> TypeId {
     let parts: Vec<&str> = api.split('/').collect();
-    Schema::global().kind(parts[0], parts[1], parts[2]).expect("a known kind")
+    Schema::newest().kind(parts[0], parts[1], parts[2]).expect("a known kind")
 }
 
 #[track_caller]
 fn check(api: &str, mut value: Value, expect: Value) {
-    let unknown = decode(Schema::global(), id(api), &mut value, Form::Complete).expect("decodes");
+    let unknown = decode(Schema::newest(), id(api), &mut value, Form::Complete).expect("decodes");
     assert_eq!(unknown, vec![]);
     assert_eq!(value, expect);
-    let again = decode(Schema::global(), id(api), &mut value, Form::Complete).expect("decodes");
+    let again = decode(Schema::newest(), id(api), &mut value, Form::Complete).expect("decodes");
     assert_eq!((again, &value), (vec![], &expect), "decoding is idempotent");
 }
 
 #[track_caller]
 fn check_error(api: &str, mut value: Value, expect: &str) {
-    let error = decode(Schema::global(), id(api), &mut value, Form::Complete).expect_err("does not fit");
+    let error = decode(Schema::newest(), id(api), &mut value, Form::Complete).expect_err("does not fit");
     assert_eq!(error.to_string(), expect);
 }
 
@@ -58,7 +59,7 @@ fn crd_schemas_nested_in_union_fields_such_as_items_are_decoded_too() {
     let decoded = |schema: Value| {
         let mut value = definition(schema);
         let id = id("apiextensions.k8s.io/v1/CustomResourceDefinition");
-        let unknown = decode(Schema::global(), id, &mut value, Form::Complete)?;
+        let unknown = decode(Schema::newest(), id, &mut value, Form::Complete)?;
         assert_eq!(unknown, vec![]);
         Ok::<_, DecodeError>(value["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take())
     };
@@ -86,7 +87,7 @@ fn crd_schemas_nested_in_union_fields_such_as_items_are_decoded_too() {
 fn unknown_fields_are_pruned_and_reported() {
     let mut value = json!({"bogus": 1, "metadata": {"name": "a", "Labels": {}}, "spec": {"foo": {"a": 1},
         "template": {"spec": {"containers": [{"name": "a"}, {"name": "b", "imagee": "x", "env": [{"x": 1}]}]}}}});
-    let found = decode(Schema::global(), id("apps/v1/Deployment"), &mut value, Form::Partial).expect("decodes");
+    let found = decode(Schema::newest(), id("apps/v1/Deployment"), &mut value, Form::Partial).expect("decodes");
     assert_eq!(
         strict_decoding_message(&found),
         "strict decoding error: unknown field \"bogus\", unknown field \"metadata.Labels\", \
@@ -104,7 +105,7 @@ fn unknown_fields_are_pruned_and_reported() {
 fn decoding_of_a_partial_object_keeps_fields_that_are_set_to_empty_false_or_null() {
     let mut value = json!({"metadata": {"labels": {}}, "spec": {"hostNetwork": false, "nodeName": null}});
     let stated = value.clone();
-    let unknown = decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Partial).expect("decodes");
+    let unknown = decode(Schema::newest(), id("/v1/Pod"), &mut value, Form::Partial).expect("decodes");
     assert_eq!((unknown, value), (vec![], stated));
 }
 
@@ -183,7 +184,7 @@ fn errors_for_unparsable_strings_match_upstream() {
 /// Decoding leaves upstream's own encoding of every type unchanged.
 #[test]
 fn decoding_leaves_golden_objects_unchanged() {
-    for version in features::KubernetesVersion::SUPPORTED {
+    for version in KubernetesVersion::SUPPORTED {
         decode_golden_objects(Schema::of(version));
     }
 }
@@ -238,7 +239,7 @@ fn difference(path: &str, before: &Value, after: &Value) -> String {
 #[test]
 fn decoding_fails_if_too_many_missing_required_fields_would_get_zero_values() {
     let pod = |n| json!({"spec": {"containers": vec![json!({}); n]}});
-    let decode = |mut value| decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Complete);
+    let decode = |mut value| decode(Schema::newest(), id("/v1/Pod"), &mut value, Form::Complete);
     assert_eq!(decode(pod(10_000)), Ok(vec![]));
     assert_eq!(decode(pod(100_000)).expect_err("too many").to_string(), "more than 50000 required fields are missing");
     let nulls = json!({"spec": {"containers": vec![Value::Null; 100_000]}});

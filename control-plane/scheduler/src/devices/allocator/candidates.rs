@@ -7,7 +7,7 @@ use api_client::ObjectKey;
 use api_client::devices::{device_claim, tolerates};
 use cel::DeviceValue;
 use component_helpers::Quantity;
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use k8s_openapi::api::resource::v1::{
     CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceTaint,
     DeviceToleration, ResourceClaim,
@@ -19,7 +19,6 @@ use crate::devices::Devices;
 use crate::devices::inventory::{Offer, Pool, PoolId, PoolState};
 use crate::devices::selectors::attribute_value;
 use crate::devices::usage::{DeviceUsage, amount};
-use crate::framework::since;
 use crate::node_info::NodeInfo;
 
 /// The identity of a shared counter: its pool, its counter set and its name.
@@ -142,12 +141,19 @@ pub struct Candidates<'a> {
     /// The amount of each shared counter that is left after subtracting what the allocated devices consume. It covers only the pools
     /// examined so far.
     counters: HashMap<CounterId<'a>, Quantity>,
+    features: Features,
 }
 
 impl<'a> Candidates<'a> {
-    pub fn new(devices: &'a Devices, node: &'a NodeInfo, pools: &'a [&'a Pool], steps: &'a Steps) -> Self {
+    pub fn new(
+        devices: &'a Devices,
+        node: &'a NodeInfo,
+        pools: &'a [&'a Pool],
+        steps: &'a Steps,
+        features: Features,
+    ) -> Self {
         let counters = HashMap::new();
-        Self { devices, node, pools, steps, counters }
+        Self { devices, node, pools, steps, counters, features }
     }
 
     pub fn request(
@@ -242,11 +248,11 @@ impl<'a> Candidates<'a> {
         {
             return Ok(Suits::No);
         }
-        let Some(capacities) = draws(&offer.pool.id.0, offer.device, wanted.capacity, usage) else {
+        let Some(capacities) = draws(&offer.pool.id.0, offer.device, wanted.capacity, usage, self.features) else {
             // A request for all devices must not leave out one that is large enough, but used up by others.
             let is_used_up = wanted.count.is_none()
-                && since(KubernetesVersion::V1_37)
-                && draws(&offer.pool.id.0, offer.device, wanted.capacity, None).is_some();
+                && self.features.since(KubernetesVersion::V1_37)
+                && draws(&offer.pool.id.0, offer.device, wanted.capacity, None, self.features).is_some();
             return Ok(if is_used_up { Suits::Unavailable } else { Suits::No });
         };
         let constrained = constrained(claim, wanted, offer);
@@ -273,7 +279,7 @@ impl<'a> Candidates<'a> {
         for (index, selector) in selectors.iter().enumerate() {
             self.steps.take(1)?;
             let expression = selector.cel.as_ref().map_or("", |cel| cel.expression.as_str());
-            let matches = self.devices.inventory.selectors.matches(expression, offer, self.steps);
+            let matches = self.devices.inventory.selectors.matches(expression, offer, self.steps, self.features);
             if !matches.map_err(|source| AllocationError::Selector { of: of(), index, source })? {
                 return Ok(false);
             }

@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured/internal/incubating/consumable_capacity.go`.
 
 use component_helpers::{Quantity, QuantityFormat};
+use features::{Features, KubernetesVersion};
 use k8s_openapi::api::resource::v1::{CapacityRequestPolicyRange, CapacityRequirements, Device, DeviceCapacity};
 
 use crate::devices::usage::{DeviceUsage, amount};
@@ -22,18 +23,19 @@ pub fn draws<'a>(
     device: &'a Device,
     wanted: Option<&CapacityRequirements>,
     usage: Option<&DeviceUsage>,
+    features: Features,
 ) -> Option<Vec<Draw<&'a str>>> {
     let wanted = wanted.and_then(|wanted| wanted.requests.as_ref());
     let has = |name: &String| {
         let mut all = device.capacity.iter().flatten();
-        all.any(|(own, _)| is_same_name(driver, own, name))
+        all.any(|(own, _)| is_same_name(driver, own, name, features))
     };
     if !wanted.into_iter().flatten().all(|(name, _)| has(name)) {
         return None;
     }
     let draws = device.capacity.iter().flatten().map(|(name, capacity)| {
         let asked = wanted.into_iter().flatten();
-        let asked = asked.filter(|(asked, _)| is_same_name(driver, name, asked));
+        let asked = asked.filter(|(asked, _)| is_same_name(driver, name, asked, features));
         let asked = asked.map(|(_, asked)| amount(asked)).max();
         let used = usage.and_then(|usage| usage.consumed.get(name)).copied();
         let draw = Draw {
@@ -48,11 +50,9 @@ pub fn draws<'a>(
 
 /// Returns whether two names refer to the same capacity of a device. From Kubernetes 1.37 on, a name without a domain has the name of the
 /// device's `driver` as its domain.
-fn is_same_name(driver: &str, one: &str, other: &str) -> bool {
+fn is_same_name(driver: &str, one: &str, other: &str, features: Features) -> bool {
     let is_short_for = |short: &str, full: &str| full.split_once('/') == Some((driver, short));
-    one == other
-        || (is_short_for(one, other) || is_short_for(other, one))
-            && crate::framework::since(features::KubernetesVersion::V1_37)
+    one == other || (is_short_for(one, other) || is_short_for(other, one)) && features.since(KubernetesVersion::V1_37)
 }
 
 /// Rounds the amount that a request `asked` of a device's capacity up to a value that the capacity's `requestPolicy` allows. Returns `None`
@@ -119,12 +119,11 @@ mod tests {
 
     #[test]
     fn device_capacity_can_be_requested_with_or_without_the_drivers_domain_prefix() {
-        features::set(features::Features::of(features::KubernetesVersion::V1_37));
         let device = json!({"name": "d", "capacity": {"memory": {"value": "8Gi"}}});
         let device: Device = serde_json::from_value(device).unwrap();
         for (name, expected) in [("memory", Some(2)), ("gpu.example/memory", Some(2)), ("other.example/memory", None)] {
             let wanted = serde_json::from_value(json!({"requests": {name: "2"}})).unwrap();
-            let found = draws("gpu.example", &device, Some(&wanted), None);
+            let found = draws("gpu.example", &device, Some(&wanted), None, Features::NEWEST);
             assert_eq!(found.map(|all| all[0].amount.value()), expected, "{name}");
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_client::devices::device_claim;
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
@@ -14,13 +14,12 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::candidates::Alternative;
 use super::search::Pick;
 use crate::devices::inventory::Reach;
-use crate::framework::since;
 
-pub fn allocation(claim: &ResourceClaim, picks: &[&Pick<'_>], node: &str) -> AllocationResult {
+pub fn allocation(claim: &ResourceClaim, picks: &[&Pick<'_>], node: &str, features: Features) -> AllocationResult {
     AllocationResult {
         allocation_timestamp: None,
         devices: Some(DeviceAllocationResult {
-            config: unless_empty(configuration(claim, picks)),
+            config: unless_empty(configuration(claim, picks, features)),
             results: unless_empty(picks.iter().map(|pick| device(pick)).collect()),
         }),
         node_selector: node_selector(picks, node),
@@ -51,7 +50,7 @@ fn device(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
 }
 
 /// Collects the device configuration of an allocation: that of the classes first, then the claim's own, which drivers give precedence.
-fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAllocationConfiguration> {
+fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>], features: Features) -> Vec<DeviceAllocationConfiguration> {
     let mut chosen: Vec<&Alternative<'_>> = picks.iter().map(|pick| pick.alternative).collect();
     chosen.dedup_by(|a, b| a.wanted.name == b.wanted.name);
     let mut all = Vec::new();
@@ -79,7 +78,7 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
         requests: config.requests.clone(),
         opaque: config.opaque.clone(),
     }));
-    if since(KubernetesVersion::V1_37) {
+    if features.since(KubernetesVersion::V1_37) {
         // An empty list stands for all requests, and cannot exceed the limit of its length.
         for config in &mut all {
             config.requests.take_if(|names| chosen.iter().all(|one| one.wanted.is_among(Some(names))));

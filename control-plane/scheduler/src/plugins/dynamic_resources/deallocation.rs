@@ -34,7 +34,7 @@ pub fn post_filter<'a>(cycle: Cycle<'a>, _: &Filters<'a>, diagnosis: &Diagnosis<
             delete(client, pod, claim).await
         });
     }
-    let Ok(Some(own)) = PodClaims::of(pod, devices) else {
+    let Ok(Some(own)) = PodClaims::of(pod, devices, cycle.cluster.features) else {
         return PostFilterResult::default();
     };
     let (timeout, now) = (cycle.args.dynamic_resources.binding_timeout, Timestamp::now());

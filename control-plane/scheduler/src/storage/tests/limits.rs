@@ -87,7 +87,6 @@ fn node_gets_no_more_volumes_than_the_limit_of_the_csi_driver() {
 
 #[test]
 fn a_csi_driver_can_keep_pods_away_from_nodes_on_which_it_is_not_registered() {
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"preventPodSchedulingIfMissing": true}});
     let objects = [claim("c", "dynamic", json!({})), driver];
     rejects(objects.clone(), "2 csi.example CSI driver is not installed on the node");
@@ -97,7 +96,6 @@ fn a_csi_driver_can_keep_pods_away_from_nodes_on_which_it_is_not_registered() {
 
 #[test]
 fn the_node_with_the_most_free_storage_is_preferred() {
-    features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"storageCapacity": true}});
     let pool = |node: &str, size: &str| {
         json!({"kind": "CSIStorageCapacity", "metadata": {"name": node, "namespace": "ns"},

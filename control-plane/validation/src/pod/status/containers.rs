@@ -3,9 +3,8 @@
 
 use std::collections::HashMap;
 
-use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt};
-use features::KubernetesVersion;
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::checks::Errors;
@@ -82,7 +81,7 @@ fn may_restart(container: &Value, pod: &Value, code: i64) -> bool {
 }
 
 /// Validates the numeric user and group IDs that the container statuses report.
-pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn users(pod: &Value, status: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let is_windows = pod.text(&["spec", "os", "name"]) == "windows";
     for (field, _) in LISTS {
         let list = path.child(field);
@@ -96,7 +95,7 @@ pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &
                 errors.push(FieldError::forbidden(&path, "cannot be set for a windows pod"));
                 continue;
             }
-            reported_uid(user.number(&["uid"]), &path.child("uid"), errors);
+            reported_uid(user.number(&["uid"]), features, &path.child("uid"), errors);
             identity(user.number(&["gid"]), &path.child("gid"), errors);
             let groups = path.child("supplementalGroups");
             for (j, group) in user.list(&["supplementalGroups"]).iter().enumerate() {
@@ -107,8 +106,8 @@ pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &
 }
 
 /// Validates the user ID that a container's status reports. It may be larger than a pod's spec allows, because an image can set such an ID.
-fn reported_uid(uid: Option<i64>, path: &FieldPath<'_>, errors: &mut Errors) {
-    if !since(KubernetesVersion::V1_37) {
+fn reported_uid(uid: Option<i64>, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+    if !features.since(KubernetesVersion::V1_37) {
         return identity(uid, path, errors);
     }
     if let Some(uid) = uid.filter(|uid| u32::try_from(*uid).is_err()) {

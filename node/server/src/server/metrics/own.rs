@@ -31,7 +31,7 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     one("kubelet_desired_pods", "Pods that the node is asked to run", &[], count(pods.len() as u64));
     one("kubelet_running_pods", "Pods that have a running sandbox", &[], count(running as u64));
     one("kubelet_node_name", "The node's name; always 1", &[("node", config.node_name.as_str())], 1.0);
-    let version = features::current().version();
+    let version = context.deps.config.features.version();
     let (git_version, minor) = (version.git_version(), version.minor().to_string());
     let build = [("git_version", git_version.as_str()), ("major", "1"), ("minor", minor.as_str())];
     one("kubernetes_build_info", "The version that is running; always 1", &build, 1.0);

@@ -6,6 +6,7 @@ use std::task::{Context, Waker};
 
 use api_machinery::KindTable;
 use bytes::Bytes;
+use features::Features;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -158,7 +159,7 @@ fn watcher_is_woken_for_a_change_that_its_selectors_exclude_only_if_the_object_i
         secret("a", "t", 100_000),
         Value::Null,
     ];
-    let kinds = KindTable::builtin();
+    let kinds = KindTable::of(Features::NEWEST);
     let kind = kinds.kind("", "Secret").expect("a known kind");
     let selection = Selection::new(kind, "app=a", "type=t").expect("valid selectors");
     let scope = Scope::new("n", Keys::in_namespace("n"), selection, ReadRevision::Any);
@@ -218,7 +219,7 @@ proptest! {
 
     #[test]
     fn filtering_events_before_waking_a_watcher_gives_the_same_events_as_filtering_after(states in secret_states()) {
-        let kinds = KindTable::builtin();
+        let kinds = KindTable::of(Features::NEWEST);
         let kind = kinds.kind("", "Secret").expect("a known kind");
         let selection = Selection::new(kind, "app=a", "type=t").expect("valid selectors");
         let scope = Scope::new("n", Keys::in_namespace("n"), selection, ReadRevision::Any);

@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 
 use api_machinery::KindTable;
 use bytes::Bytes;
+use features::Features;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
@@ -62,7 +63,7 @@ fn sent(mut watch: Watch) -> Vec<Bytes> {
 
 #[tokio::test]
 async fn watch_cache_gives_the_same_results_with_whole_objects_a_node_index_or_only_keys() {
-    let (store, table) = (MemoryStore::default(), KindTable::builtin());
+    let (store, table) = (MemoryStore::default(), KindTable::of(Features::NEWEST));
     let mut random = StdRng::seed_from_u64(1);
     // So many that the start loads objects, and does not only replay changes.
     while write(&store, &mut random).await < 1100 {}
