@@ -22,6 +22,8 @@ use crate::testing::cluster::{Cluster, JSON};
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const THINGS: &str = "/apis/things.io/v1/namespaces/default/things";
+/// The number of HTTP/2 streams that the aggregated server allows on a connection.
+const STREAMS_LIMIT: u32 = 2;
 
 type Body = BoxBody<Bytes, Infallible>;
 
@@ -102,7 +104,8 @@ async fn other_server() -> (SocketAddr, String) {
                 let Ok(stream) = tls.accept(stream).await else {
                     return;
                 };
-                let server = auto::Builder::new(TokioExecutor::new());
+                let mut server = auto::Builder::new(TokioExecutor::new());
+                server.http2().max_concurrent_streams(STREAMS_LIMIT);
                 let served = server.serve_connection(TokioIo::new(stream), service_fn(respond));
                 served.await.ok();
             });
@@ -207,6 +210,24 @@ async fn requests_for_an_aggregated_group_reach_its_server() {
     assert!(seen[0].starts_with("applied ") && seen[0].contains(r#""kind":"Thing""#), "{seen:?}");
     assert_eq!(seen[1..], ["Synced".to_owned(), format!("deleted {}", thing("a"))]);
     no_response_ends_a_watch(&cluster).await;
+}
+
+#[tokio::test]
+async fn watches_do_not_use_up_the_streams_to_an_aggregated_server() {
+    let cluster = Cluster::start().await;
+    register(&cluster).await;
+    let served = async {
+        let mut open = Vec::new();
+        for _ in 0..=STREAMS_LIMIT {
+            let mut watch = cluster.server.backend().watch("things.io", "things").expect("a watch");
+            // The events before the deletion come from a list.
+            while !matches!(watch.next().await.expect("it stays open"), RawEvent::Deleted { .. }) {}
+            open.push(watch);
+        }
+        cluster.get("/apis/things.io/v1/things").await
+    };
+    let list = tokio::time::timeout(Duration::from_secs(20), served).await.expect("no request waits for a stream");
+    assert_eq!(list["kind"], "ThingList");
 }
 
 /// Asserts that a watch on an aggregated server stays open whatever that server responds, even if the response is not a list of objects.

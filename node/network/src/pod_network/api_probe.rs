@@ -59,6 +59,11 @@ enum Verdict {
 }
 
 impl Failures {
+    /// Returns the number of connections that the next probe opens.
+    fn connections(&self) -> u32 {
+        if self.count == 0 { 1 } else { CONNECTIONS_AFTER_FAILURE }
+    }
+
     /// Counts a failed probe, and returns the cause once it is not a passing one.
     fn add(&mut self, node_connects: bool, now: Instant) -> Option<Verdict> {
         self.count = self.count.saturating_add(1);
@@ -116,7 +121,7 @@ pub(crate) async fn run(
             check.pass();
             continue;
         };
-        let connections = if failures.count == 0 { 1 } else { CONNECTIONS_AFTER_FAILURE };
+        let connections = failures.connections();
         match probe(&mut sandbox, &subnet, source, target, connections).await {
             Ok(Err(error)) if reaches_master() => {
                 pause = RETRY;
@@ -275,6 +280,21 @@ fn namespace_error(source: io::Error) -> NetworkError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn firewall_that_blocks_one_of_several_masters_is_reported() {
+        for masters in [2, 3, 5] {
+            // The Service gives each connection to the next master, and the first master is blocked.
+            let mut connects = (0..masters).cycle().map(|master| master != 0);
+            let mut failures = Failures::default();
+            let verdict = (0..FAILURE_THRESHOLD).find_map(|_| {
+                let passes = (0..failures.connections()).all(|_| connects.next() == Some(true));
+                assert!(!passes, "a probe has missed the blocked one of {masters} masters, which resets the count");
+                failures.add(true, Instant::now())
+            });
+            assert_eq!(verdict, Some(Verdict::PodNetwork));
+        }
+    }
 
     #[test]
     fn lasting_failure_of_pods_is_reported_also_if_the_node_cannot_connect_either() {
