@@ -388,6 +388,7 @@ pub(crate) fn options(config: &ControlPlaneConfig, pki: &Pki, tls: &Path) -> Res
             chain_pem: pki.ca_cross_pem(),
         }),
         sign_account_token: Some(sign_account_token(pki.token_keys())),
+        clock: api_machinery::Timestamp::now,
         signing_duration: config.signing_duration,
         node_lifecycle: config.node_lifecycle,
         terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,

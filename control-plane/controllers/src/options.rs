@@ -9,6 +9,7 @@ use std::time::Duration;
 use features::Features;
 use health::Health;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use k8s_openapi::jiff::Timestamp;
 
 use crate::names::ControllerList;
 
@@ -189,6 +190,8 @@ pub struct Options {
     /// The number of finished pods that are kept before the oldest are deleted.
     pub terminated_pod_gc_threshold: usize,
     pub autoscaling: AutoscalingOptions,
+    /// The source of the time of day, which tests move forward.
+    pub clock: fn() -> Timestamp,
     /// The health registry that receives the check `controllers`, which fails while a controller is down.
     pub health: Health,
 }
@@ -213,6 +216,7 @@ impl Default for Options {
             sign_account_token: None,
             signing_duration: DEFAULT_SIGNING_DURATION,
             node_lifecycle: NodeLifecycleOptions::default(),
+            clock: Timestamp::now,
             terminated_pod_gc_threshold: 12_500,
             autoscaling: AutoscalingOptions::default(),
         }

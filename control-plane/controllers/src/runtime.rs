@@ -12,7 +12,6 @@ use api_client::{Backend, Client, EventRecorder, Informers, ObjectKey, Panics, U
 use bytes::Bytes;
 use futures::FutureExt;
 use health::{Check, Health};
-use k8s_openapi::jiff::Timestamp;
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -71,7 +70,7 @@ async fn run(
             recorder: EventRecorder::start(client.clone(), row.event_source()),
             client,
             informers: informers.clone(),
-            clock: Arc::new(Timestamp::now),
+            clock: Arc::new(options.clock),
             options: options.clone(),
             churn: Arc::clone(&churn),
             health: parts.clone(),

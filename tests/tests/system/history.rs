@@ -1,8 +1,7 @@
-//! `xebec history` and `xebec undo`, on masters without nodes.
+//! `xebec history` and `xebec undo`, on masters without nodes. The rules of undo are tested in `control-plane/controllers/tests/cluster/history/`.
 
 mod journal;
-mod mistakes;
-mod model;
+mod masters;
 mod undo;
 
 use std::process::Command;

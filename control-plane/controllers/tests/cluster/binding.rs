@@ -119,7 +119,7 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
         .await;
     wait_for_event(&cluster, "WaitForFirstConsumer").await;
     // A pod with a node has not been seen by the scheduler, which would have waited for the volume.
-    let pod = json!({"metadata": {"name": "user"}, "spec": {"containers": [{"name": "c", "image": "i"}],
+    let pod = json!({"metadata": {"name": "user"}, "spec": {"nodeName": NODE, "containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}});
     cluster.create_in::<Pod>("default", pod).await;
     let asked = |claim: &PersistentVolumeClaim| {

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 use serde_json::{Value, json};
 
+use crate::agent::NODE;
 use crate::fixture::Cluster;
 
 const NS: &str = "default";
@@ -17,7 +18,7 @@ fn spec() -> Value {
 }
 
 async fn create_pod(cluster: &Cluster, name: &str, claims: Value) {
-    let spec = json!({"containers": [{"name": "c", "image": "i"}], "resourceClaims": claims});
+    let spec = json!({"nodeName": NODE, "containers": [{"name": "c", "image": "i"}], "resourceClaims": claims});
     cluster.create_in::<Pod>(NS, json!({"metadata": {"name": name}, "spec": spec})).await;
 }
 

@@ -1,9 +1,10 @@
 //! Tests of controllers whose informers lag, or whose requests fail.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use anyhow::ensure;
 use api_client::{Backend, Call, Client, Informers, User, Verb, WatchStream};
 use api_machinery::Status;
 use bytes::Bytes;
@@ -11,24 +12,46 @@ use controllers::{Options, run_all};
 use dyn_async::dyn_async;
 use features::Features;
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, ResourceQuota, Service};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Pod, ResourceQuota, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::rbac::v1::ClusterRole;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::RwLock;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::fixture::Cluster;
+use crate::fixture::{Cluster, names, skip, until};
+use crate::template;
 
 const NS: &str = "default";
 
-/// A function that returns the reason and status code with which a request fails, or `None` to let it pass.
-type Rejection = Box<dyn Fn(&Call) -> Option<(&'static str, u16)> + Send + Sync>;
+/// Makes a kind of request fail until it is dropped.
+#[must_use]
+pub struct Fault(Arc<Rule>);
 
-/// An API backend with injected faults, for one controller.
+struct Rule {
+    matches: Box<dyn Fn(&Call) -> bool + Send + Sync>,
+    status: Status,
+    failures: AtomicUsize,
+}
+
+impl Fault {
+    /// Waits until `count` requests have failed.
+    pub async fn has_failed(&self, count: usize) {
+        let attempt = async || {
+            ensure!(self.0.failures.load(Ordering::SeqCst) >= count);
+            Ok(())
+        };
+        until("requests fail", attempt).await;
+    }
+}
+
+/// An API backend with injected faults.
 pub struct Faulty {
     backend: Arc<dyn Backend>,
-    rejection: Rejection,
+    rules: Mutex<Vec<Weak<Rule>>>,
     /// The resources whose watches deliver no events while `gate` is locked.
     lagging: &'static [&'static str],
     pub gate: Arc<RwLock<()>>,
@@ -36,11 +59,19 @@ pub struct Faulty {
 
 impl Faulty {
     pub fn lagging(cluster: &Cluster, lagging: &'static [&'static str]) -> Arc<Self> {
-        Self::new(cluster, lagging, Box::new(|_| None))
+        Self::new(cluster.client.backend().clone(), lagging)
     }
 
-    fn new(cluster: &Cluster, lagging: &'static [&'static str], rejection: Rejection) -> Arc<Self> {
-        Arc::new(Self { backend: cluster.client.backend().clone(), rejection, lagging, gate: Arc::default() })
+    pub fn new(backend: Arc<dyn Backend>, lagging: &'static [&'static str]) -> Arc<Self> {
+        Arc::new(Self { backend, rules: Mutex::default(), lagging, gate: Arc::default() })
+    }
+
+    pub fn reject(&self, reason: &str, code: u16, matches: impl Fn(&Call) -> bool + Send + Sync + 'static) -> Fault {
+        let status = json!({"status": "Failure", "reason": reason, "code": code});
+        let status = serde_json::from_value(status).expect("a Status");
+        let rule = Arc::new(Rule { matches: Box::new(matches), status, failures: AtomicUsize::new(0) });
+        self.rules.lock().push(Arc::downgrade(&rule));
+        Fault(rule)
     }
 
     /// Runs the controller with the given name until the returned guard is dropped.
@@ -55,11 +86,25 @@ impl Faulty {
 #[dyn_async]
 impl Backend for Faulty {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
-        let Some((reason, code)) = (self.rejection)(&call) else {
+        let rule = self.rules.lock().iter().filter_map(Weak::upgrade).find(|rule| (rule.matches)(&call));
+        let Some(rule) = rule else {
             return self.backend.call(call).await;
         };
-        let status = json!({"status": "Failure", "reason": reason, "code": code});
-        Err(serde_json::from_value(status).expect("a Status"))
+        rule.failures.fetch_add(1, Ordering::SeqCst);
+        Err(rule.status.clone())
+    }
+
+    fn watch_metadata(
+        &self,
+        group: &str,
+        plural: &str,
+        members: &'static [&'static str],
+    ) -> Result<WatchStream, Status> {
+        if self.lagging.contains(&plural) {
+            self.watch(group, plural)
+        } else {
+            self.backend.watch_metadata(group, plural, members)
+        }
     }
 
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
@@ -132,7 +177,7 @@ async fn endpoint_slice_restored_without_an_owner_reference_is_replaced() {
     let spec = json!({"selector": {"app": "none"}, "ports": [{"port": 80}]});
     let service = json!({"metadata": {"name": "web"}, "spec": spec});
     cluster.create_in::<Service>(NS, service).await;
-    let has_one = |all: &[EndpointSlice]| crate::names(all).iter().any(|n| n.starts_with("web-"));
+    let has_one = |all: &[EndpointSlice]| names(all).iter().any(|n| n.starts_with("web-"));
     cluster.eventually_list(NS, has_one).await;
     let labels = json!({"kubernetes.io/service-name": "web", "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io"});
     let slice = json!({"metadata": {"name": "restored", "labels": labels}, "addressType": "IPv4",
@@ -144,10 +189,9 @@ async fn endpoint_slice_restored_without_an_owner_reference_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dependent_is_garbage_collected_even_if_its_resource_version_keeps_changing() {
-    let cluster = cluster_without("garbage-collector-controller").await;
+    let cluster = Cluster::start().await;
     let is_versioned = |call: &Call| String::from_utf8_lossy(&call.body).contains(r#""resourceVersion":""#);
-    let outdated = move |call: &Call| is_versioned(call).then_some(("Conflict", 409));
-    let _running = Faulty::new(&cluster, &[], Box::new(outdated)).run("garbage-collector-controller");
+    let _outdated = cluster.reject("Conflict", 409, move |call| call.path.contains("/busy") && is_versioned(call));
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"});
     let dependent = json!({"metadata": {"name": "busy", "ownerReferences": [owner]}});
     cluster.create_in::<ConfigMap>(NS, dependent).await;
@@ -155,14 +199,11 @@ async fn a_dependent_is_garbage_collected_even_if_its_resource_version_keeps_cha
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn namespace_deletion_waits_for_late_writes_and_works_without_deletecollection() {
-    let cluster = cluster_without("namespace-controller").await;
-    let unsupported = |call: &Call| {
-        let is_collection = call.verb == Verb::Delete && call.path.ends_with("/configmaps");
-        is_collection.then_some(("MethodNotAllowed", 405))
-    };
-    let _running = Faulty::new(&cluster, &[], Box::new(unsupported)).run("namespace-controller");
+    let cluster = Cluster::start().await;
+    let is_collection = |call: &Call| call.verb == Verb::Delete && call.path.ends_with("/configmaps");
+    let _unsupported = cluster.reject("MethodNotAllowed", 405, is_collection);
     let named = |name| json!({"metadata": {"name": name}});
     cluster.create::<Namespace>(named("team")).await;
     cluster.create_in::<ConfigMap>("team", named("one")).await;
@@ -174,30 +215,50 @@ async fn namespace_deletion_waits_for_late_writes_and_works_without_deletecollec
     cluster.stop().await;
 }
 
-/// Returns a client whose first three writes to a path that contains `part` fail with a 500 error.
-fn failing_at_first(cluster: &Cluster, part: &'static str) -> Client {
-    let failures = AtomicUsize::new(0);
-    let rejection = move |call: &Call| {
-        let fails = call.path.contains(part) && failures.fetch_add(1, Ordering::SeqCst) < 3;
-        fails.then_some(("InternalError", 500))
-    };
-    Client::new(Faulty::new(cluster, &[], Box::new(rejection)), User::api_server())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     let cluster = Cluster::start().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1"}}});
     cluster.create_in::<ResourceQuota>(NS, quota).await;
-    let client = failing_at_first(&cluster, "/resourcequotas/q/");
-    let quotas = tokio::spawn(admission::run_quota_controller(client, cluster.reader(), Features::NEWEST));
-    let client = failing_at_first(&cluster, "/clusterroles/view?");
+    let api = Faulty::new(cluster.client.backend().clone(), &[]);
+    let faults = ["/resourcequotas/q/", "/clusterroles/view?"]
+        .map(|part| api.reject("InternalError", 500, move |call| call.path.contains(part)));
+    let client = Client::new(api, User::api_server());
+    let quotas = tokio::spawn(admission::run_quota_controller(client.clone(), cluster.reader(), Features::NEWEST));
     let roles = tokio::spawn(auth::rbac::aggregate_cluster_roles(client, cluster.reader()));
+    for fault in faults {
+        fault.has_failed(3).await;
+    }
     let is_counted = |quota: &ResourceQuota| json!(quota.status)["used"]["pods"] == "0";
     cluster.eventually(NS, "q", is_counted).await;
     let has_rules = |role: &ClusterRole| role.rules.iter().flatten().next().is_some();
     cluster.eventually("", "view", has_rules).await;
     quotas.abort();
     roles.abort();
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_job_runs_while_a_pod_of_its_predecessor_cannot_be_written() {
+    let cluster = Cluster::start().await;
+    let job = |image| {
+        let mut pod = template("sum", image);
+        pod["spec"]["restartPolicy"] = "Never".into();
+        json!({"metadata": {"name": "sum"}, "spec": {"template": pod}})
+    };
+    cluster.create_in::<Job>(NS, job("runs")).await;
+    cluster.eventually(NS, "sum", |job: &Job| json!(job.status)["ready"] == 1).await;
+    let former = names(&cluster.list::<Pod>(NS).await).remove(0);
+    let fault = cluster.fail(Verb::Patch, &format!("/pods/{former}"));
+    cluster.delete::<Job>(NS, "sum", Some("Background")).await;
+    fault.has_failed(1).await;
+
+    cluster.create_in::<Job>(NS, job("succeeds")).await;
+    cluster.eventually(NS, "sum", |job: &Job| json!(job.status)["succeeded"] == 1).await;
+    assert!(names(&cluster.list::<Pod>(NS).await).contains(&former), "its finalizer keeps it");
+    drop(fault);
+    // The backoff has grown meanwhile.
+    skip(Duration::from_secs(60)).await;
+    cluster.eventually_gone::<Pod>(NS, &former).await;
     cluster.stop().await;
 }

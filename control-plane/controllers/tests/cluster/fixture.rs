@@ -1,34 +1,65 @@
-//! A cluster in one process: API server, controllers and a stand-in for scheduler and node agent.
+//! A cluster in one process: API server, change journal, controllers, scheduler and simulated nodes.
+
+mod api;
+mod clock;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, User, Verb, is_not_found};
-use api_server::{ApiServer, Config, MemoryStore, SecurityConfig, SecurityParts, Settings};
+use anyhow::{anyhow, ensure};
+use api_client::{
+    Call, Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, User, Verb, is_not_found,
+};
+use api_server::{ApiServer, Config, MemoryStore, Security, SecurityConfig, SecurityParts, Settings};
 use auth::LegacyToken;
 use bytes::Bytes;
 use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
 use features::Features;
+use futures::FutureExt;
+use health::Health;
+use history::{History, Limits, Master, Pause, Space};
 use pki::{Pki, PkiConfig, TokenKeys};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent;
+use crate::agent::{NODE, Nodes};
+use crate::faults::{Fault, Faulty};
 use crate::writes::Recorded;
+pub use api::{ADMIN, Api, fails};
+use clock::WAIT_TIMEOUT;
+pub use clock::{now, skip, until};
 
-/// The timeout for everything that a test waits for.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
+const JOURNAL_LIMITS: Limits = Limits { age: Duration::from_secs(24 * 3600), bytes: 256 << 20 };
 
 pub struct Cluster {
     pub client: Client,
     pub recorded: Arc<Recorded>,
+    pub nodes: Nodes,
     server: ApiServer,
+    /// The backend of the scheduler and the controllers.
+    faulty: Arc<Faulty>,
+    options: Options,
+    /// Ends the current term of the scheduler and the controllers.
     shutdown: CancellationToken,
-    controllers: JoinHandle<()>,
-    agent: JoinHandle<()>,
+    leader: Vec<JoinHandle<()>>,
     _directory: tempfile::TempDir,
+}
+
+struct HealthyMaster;
+
+impl Master for HealthyMaster {
+    fn pause(&self) -> Option<Pause> {
+        None
+    }
+
+    fn space(&self) -> Space {
+        Space::Enough
+    }
+
+    fn is_leader(&self) -> bool {
+        true
+    }
 }
 
 fn superuser() -> Arc<User> {
@@ -50,6 +81,7 @@ fn pki(directory: &std::path::Path) -> Pki {
 fn options(pki: &Pki, directory: &std::path::Path) -> Options {
     Options {
         cluster_cidrs: vec!["10.42.0.0/16".parse().expect("a block")],
+        clock: now,
         root_ca_pem: pki.ca_pem(),
         signing_authority: Some(SigningAuthority {
             certificate_pem: pki.ca_pem(),
@@ -76,11 +108,23 @@ fn sign_account_token(keys: TokenKeys) -> SignAccountToken {
 }
 
 impl Cluster {
+    /// Starts a cluster with the one node [`NODE`].
     pub async fn start() -> Self {
         Self::start_with(|_| {}).await
     }
 
     pub async fn start_with(change: impl FnOnce(&mut Options)) -> Self {
+        let cluster = Self::start_control_plane(change).await;
+        cluster.nodes.add(NODE).await;
+        cluster
+    }
+
+    /// Starts a cluster in which pods stay Pending.
+    pub async fn without_nodes() -> Self {
+        Self::start_control_plane(|_| {}).await
+    }
+
+    async fn start_control_plane(change: impl FnOnce(&mut Options)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let pki = pki(directory.path());
         let url = "https://127.0.0.1:6443";
@@ -95,7 +139,7 @@ impl Cluster {
         )
         .expect("security");
         let config = Config {
-            listen: None,
+            listen: Some(([127, 0, 0, 1], 0).into()),
             tls: None,
             kubelet_tls: None,
             encryption_key: None,
@@ -109,23 +153,75 @@ impl Cluster {
                 commit: String::new(),
                 features: Features::NEWEST,
             },
-            extensions: Vec::new(),
+            extensions: vec![History::new(JOURNAL_LIMITS, HealthyMaster)],
             health: Default::default(),
             documents: Vec::new(),
-            security: Box::new(|inside| parts.build(inside)),
+            security: Box::new(|inside| Security { authenticator: Arc::new(api::AlwaysAdmin), ..parts.build(inside) }),
         };
         let server = ApiServer::start(config, Arc::new(MemoryStore::default())).await.expect("an API server");
         let client = Client::new(server.backend(), superuser());
         server.ensure_default_roles().await.expect("roles");
         api_server::ensure_security_objects(&client, &*server.reader(), &pki, Some(url)).await.expect("first objects");
-        let shutdown = CancellationToken::new();
         let mut options = options(&pki, directory.path());
         change(&mut options);
-        let informers = Informers::new(server.backend());
-        let recorded = Recorded::new(server.backend());
-        let controllers = tokio::spawn(run_all(recorded.clone(), informers, options, None, shutdown.clone()));
-        let agent = tokio::spawn(agent::run(client.clone()));
-        Self { client, recorded, server, shutdown, controllers, agent, _directory: directory }
+        let faulty = Faulty::new(server.backend(), &[]);
+        let mut cluster = Self {
+            nodes: Nodes::start(client.clone()),
+            client,
+            recorded: Recorded::new(faulty.clone()),
+            server,
+            faulty,
+            options,
+            shutdown: CancellationToken::new(),
+            leader: Vec::new(),
+            _directory: directory,
+        };
+        cluster.change_leader().await;
+        cluster
+    }
+
+    /// Starts the scheduler and the controllers with new informers, in place of those that run.
+    pub async fn change_leader(&mut self) {
+        self.end_term().await;
+        // A new leader waits for the watch cache before it starts its informers, and so does this list.
+        self.revision().await;
+        self.shutdown = CancellationToken::new();
+        let informers = Informers::new(self.server.backend());
+        let progress = Health::default().check("scheduler-progress", "");
+        let scheduler = scheduler::run(
+            self.faulty.clone(),
+            informers.clone(),
+            Default::default(),
+            None,
+            progress,
+            self.shutdown.clone(),
+        );
+        let controllers =
+            run_all(self.recorded.clone(), informers.clone(), self.options.clone(), None, self.shutdown.clone());
+        self.leader = vec![tokio::spawn(scheduler), tokio::spawn(controllers.map(move |()| informers.stop()))];
+    }
+
+    async fn end_term(&mut self) {
+        self.shutdown.cancel();
+        for part in self.leader.drain(..) {
+            tokio::time::timeout(WAIT_TIMEOUT, part).await.expect("it stops").expect("without a panic");
+        }
+    }
+
+    /// Returns the administrator's HTTP client for the namespace `default`.
+    pub fn api(&self) -> Api {
+        Api::new(self.server.address().expect("it listens"))
+    }
+
+    /// Makes the requests of the scheduler and the controllers fail with 500 if they have this verb and their path contains `part`.
+    pub fn fail(&self, verb: Verb, part: &str) -> Fault {
+        let part = part.to_owned();
+        self.reject("InternalError", 500, move |call| call.verb == verb && call.path.contains(&part))
+    }
+
+    /// Like [`Self::fail`], for any status and any choice of requests.
+    pub fn reject(&self, reason: &str, code: u16, matches: impl Fn(&Call) -> bool + Send + Sync + 'static) -> Fault {
+        self.faulty.reject(reason, code, matches)
     }
 
     /// Runs a second instance of one controller with its own informers, like a former leader that does not know yet that it was deposed.
@@ -142,11 +238,9 @@ impl Cluster {
     }
 
     /// Stops the controllers. Asserts that they shut down cleanly, and that they made only writes that upstream's controllers also make.
-    pub async fn stop(self) {
-        self.shutdown.cancel();
-        tokio::time::timeout(WAIT_TIMEOUT, self.controllers).await.expect("controllers stop").expect("without a panic");
+    pub async fn stop(mut self) {
+        self.end_term().await;
         self.recorded.assert_as_upstream();
-        self.agent.abort();
         self.server.shutdown().await;
     }
 
@@ -195,35 +289,21 @@ impl Cluster {
 
     /// Waits until the object exists and satisfies `holds`, and returns it.
     pub async fn eventually<K: Kind>(&self, namespace: &str, name: &str, holds: impl Fn(&K) -> bool) -> K {
-        let mut last = None;
-        let found = tokio::time::timeout(WAIT_TIMEOUT, async {
-            loop {
-                match self.client.get::<K>(Some(namespace), name).await {
-                    Ok(object) if holds(&object) => return object,
-                    Ok(object) => last = serde_json::to_string(&object).ok(),
-                    Err(status) => last = Some(status.to_string()),
-                }
-                tokio::time::sleep(BETWEEN_LOOKS).await;
-            }
-        })
-        .await;
-        found.unwrap_or_else(|_| panic!("{} {namespace}/{name} never came to be so; it is {last:?}", K::KIND))
+        let attempt = async || {
+            let object = self.client.get::<K>(Some(namespace), name).await.map_err(|status| anyhow!("{status}"))?;
+            ensure!(holds(&object), "it is {}", serde_json::to_string(&object)?);
+            Ok(object)
+        };
+        until(&format!("{} {namespace}/{name}", K::KIND), attempt).await
     }
 
     pub async fn eventually_list<K: Kind>(&self, namespace: &str, holds: impl Fn(&[K]) -> bool) {
-        let mut last = String::new();
-        let found = tokio::time::timeout(WAIT_TIMEOUT, async {
-            loop {
-                let all = self.list::<K>(namespace).await;
-                if holds(&all) {
-                    return;
-                }
-                last = serde_json::to_string(&all).unwrap_or_default();
-                tokio::time::sleep(BETWEEN_LOOKS).await;
-            }
-        })
-        .await;
-        assert!(found.is_ok(), "{}s in {namespace} never came to be so; they are {last}", K::KIND);
+        let attempt = async || {
+            let all = self.list::<K>(namespace).await;
+            ensure!(holds(&all), "they are {}", serde_json::to_string(&all)?);
+            Ok(())
+        };
+        until(&format!("{}s in {namespace}", K::KIND), attempt).await;
     }
 
     pub async fn eventually_count<K: Kind>(&self, namespace: &str, count: usize) {
@@ -231,18 +311,19 @@ impl Cluster {
     }
 
     pub async fn eventually_gone<K: Kind>(&self, namespace: &str, name: &str) {
-        let mut last = None;
-        let gone = tokio::time::timeout(WAIT_TIMEOUT, async {
-            loop {
-                match self.client.get::<K>(Some(namespace), name).await {
-                    Err(status) if is_not_found(&status) => return,
-                    result => last = result.ok().and_then(|object| serde_json::to_string(&object).ok()),
-                }
-                tokio::time::sleep(BETWEEN_LOOKS).await;
-            }
-        })
-        .await;
-        assert!(gone.is_ok(), "{} {namespace}/{name} is still there: {last:?}", K::KIND);
+        let attempt = async || match self.client.get::<K>(Some(namespace), name).await {
+            Err(status) if is_not_found(&status) => Ok(()),
+            Err(status) => Err(anyhow!("{status}")),
+            Ok(object) => Err(anyhow!("it is {}", serde_json::to_string(&object)?)),
+        };
+        until(&format!("{} {namespace}/{name} is gone", K::KIND), attempt).await;
+    }
+}
+
+impl Drop for Cluster {
+    /// Ends the scheduler's thread also after a test has failed.
+    fn drop(&mut self) {
+        self.shutdown.cancel();
     }
 }
 

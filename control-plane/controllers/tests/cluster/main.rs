@@ -1,7 +1,5 @@
-//! Tests the controllers against a real API server with an in-memory store. Authorization is real, and each controller acts under its own
-//! identity.
-//!
-//! There is no scheduler and no node agent here; [`agent`] stands in for both on one node.
+//! Tests the rules of the control plane on a cluster in the process, which [`fixture`] starts. Authorization is real, and each controller
+//! acts under its own identity.
 
 mod agent;
 mod attachments;
@@ -12,13 +10,16 @@ mod devices;
 mod faults;
 mod fixture;
 mod garbage;
+mod history;
 mod hot_loops;
 mod load_balancers;
+mod newer_kinds;
 mod nodes;
 mod orphans;
 mod quotas;
 mod ranges;
 mod scale;
+mod storage_migration;
 mod stuck;
 mod tokens;
 mod volumes;
@@ -43,7 +44,7 @@ fn selector(app: &str) -> serde_json::Value {
     json!({"matchLabels": {"app": app}})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_namespace_gets_its_default_objects_and_is_emptied_on_deletion() {
     let cluster = Cluster::start().await;
     cluster.create::<Namespace>(json!({"metadata": {"name": "team"}})).await;
@@ -329,12 +330,9 @@ async fn a_disruption_budget_reports_how_many_pods_may_be_evicted() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn node_without_heartbeats_is_tainted_as_unreachable_and_its_pods_become_not_ready() {
-    let cluster = Cluster::start_with(|options| {
-        options.node_lifecycle.monitor_grace_period = std::time::Duration::from_secs(2);
-    })
-    .await;
+    let cluster = Cluster::start().await;
     cluster
         .create_in::<ReplicaSet>(
             "default",
@@ -342,6 +340,9 @@ async fn node_without_heartbeats_is_tainted_as_unreachable_and_its_pods_become_n
             "spec": {"replicas": 1, "selector": selector("web"), "template": template("web", "one")}}),
         )
         .await;
+    cluster.eventually("default", "web", |set: &ReplicaSet| json!(set.status)["readyReplicas"] == 1).await;
+    cluster.nodes.power_off(agent::NODE);
+    fixture::skip(controllers::NodeLifecycleOptions::default().monitor_grace_period).await;
     let unreachable = |node: &Node| {
         let spec = node.spec.clone().unwrap_or_default();
         let conditions = node.status.iter().filter_map(|s| s.conditions.as_ref()).flatten();

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::agent;
-use crate::fixture::Cluster;
+use crate::fixture::{Cluster, skip};
+use crate::{agent, selector, template};
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -136,5 +137,25 @@ async fn pods_stay_ready_on_a_node_that_reports_not_ready() {
     // The controller marks pods before it taints their node.
     cluster.eventually::<Node>("", agent::NODE, |node| has_taint(node, "NoSchedule")).await;
     assert!(is_ready(&cluster.client.get(Some("default"), "p").await.expect("there")));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn pods_of_a_lost_node_move_to_another_after_the_default_grace_period_and_toleration() {
+    let cluster = Cluster::start().await;
+    let spec = json!({"selector": selector("web"), "template": template("web", "one")});
+    cluster.create_in::<ReplicaSet>("default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    let runs_on =
+        |node| move |pods: &[Pod]| pods.iter().any(|pod| is_ready(pod) && json!(pod.spec)["nodeName"] == node);
+    cluster.eventually_list("default", runs_on(agent::NODE)).await;
+    cluster.nodes.add("node-2").await;
+
+    cluster.nodes.power_off(agent::NODE);
+    skip(Duration::from_secs(300)).await;
+    let nodes = cluster.list::<Node>("").await;
+    assert_eq!(Vec::from_iter(nodes.iter().map(|node| has_taint(node, "NoExecute"))), [true, false]);
+    assert_eq!(cluster.list::<Pod>("default").await.len(), 1, "the pod tolerates the taint for five minutes");
+    skip(Duration::from_secs(50)).await;
+    cluster.eventually_list("default", runs_on("node-2")).await;
     cluster.stop().await;
 }

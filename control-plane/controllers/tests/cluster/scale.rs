@@ -50,6 +50,7 @@ impl Backend for Lagging {
 async fn a_node_stays_ready_while_it_renews_its_lease_even_if_the_informer_lags() {
     let only = |name: &str| name.parse().expect("a controller");
     let cluster = Cluster::start_with(|options| options.controllers = only("ttl-controller")).await;
+    cluster.nodes.power_off(NODE);
     cluster.create_in::<Lease>(LEASES, json!({"metadata": {"name": NODE}})).await;
     let lagging = Arc::new(Lagging(cluster.client.clone(), AtomicUsize::new(0)));
     let options = Options {

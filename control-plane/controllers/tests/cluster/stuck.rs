@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fixture::Cluster;
+use crate::fixture::{Cluster, skip};
 use crate::selector;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
@@ -16,7 +16,7 @@ const WATCHED: Duration = Duration::from_secs(3);
 /// period, and each attempt may write an event and a status.
 const WRITES_LIMIT: u64 = 4 * 2 * 3;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn rejected_pod_creations_are_retried_with_a_growing_backoff() {
     let cluster = Cluster::start().await;
     let limits = json!([{"type": "Container", "max": {"memory": "1Mi"}}]);
@@ -45,10 +45,10 @@ async fn rejected_pod_creations_are_retried_with_a_growing_backoff() {
         ["ReplicaSet", "DaemonSet", "StatefulSet", "Job"].into_iter().all(refused)
     };
     cluster.eventually_list("default", all_refused).await;
-    tokio::time::sleep(SETTLING).await;
+    skip(SETTLING).await;
     let revision = async || cluster.revision().await.parse::<u64>().expect("a number");
     let before = revision().await;
-    tokio::time::sleep(WATCHED).await;
+    skip(WATCHED).await;
     let writes = revision().await - before;
     assert!(writes <= WRITES_LIMIT, "{writes} writes");
     // They have not given up either.

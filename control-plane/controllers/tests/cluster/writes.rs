@@ -198,6 +198,8 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
     cluster.create_in::<Deployment>("default", workload("web")).await;
     let mut set = workload("db");
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    // No volume is provisioned, and the scheduler would wait for one.
+    set["spec"]["template"]["spec"]["nodeName"] = crate::agent::NODE.into();
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
     cluster.create_in::<StatefulSet>("default", set).await;
     let mut once = template("once", "succeeds");

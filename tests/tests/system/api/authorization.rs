@@ -7,7 +7,6 @@
 mod account;
 mod builtin;
 mod custom;
-mod history;
 mod logins;
 mod reads;
 mod routes;

@@ -88,6 +88,7 @@ fn undo_of_a_deletion_restores_everything_that_was_deleted_with_it() -> Result<(
     kubectl.run("delete namespace shop")?;
     until("the policy applies", || kubectl.fail("create secret generic x --dry-run=server", ""))?;
     fails(kubectl, "undo ns/shop --yes", "no new Secrets")?;
+    fails(kubectl, "undo ns/shop --yes", "`xebec undo --change ")?;
     contains(&kubectl.fail("-n shop get deploy/web", "")?, "not found")?;
     contains(&xebec(kubectl, "undo ns/shop --yes --partial")?, "except for 2 objects")?;
     kubectl.run_with("delete -f -", NO_SECRETS)?;
@@ -142,35 +143,46 @@ fn undo_overwrites_a_newer_change_only_with_the_overwrite_flag() -> Result<()> {
 }
 
 #[test]
-fn fields_derived_by_admission_and_controllers_survive_an_undo() -> Result<()> {
+fn undo_accepts_kubectl_type_names_and_makes_one_plan_for_several_objects() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
-    let shows = |object: &str, path: &str, part: &str| {
-        until(object, || contains(&kubectl.run(&format!("get {object} -o jsonpath={path}"))?, part))
-    };
-    let delete_and_undo = |object: &str, is_over: &dyn Fn() -> Result<String>| {
-        kubectl.run(&format!("delete {object}"))?;
-        until("the deletion is over", is_over)?;
-        xebec(kubectl, &format!("undo {object} --yes"))
-    };
-    shows("sa/default", "{.metadata.name}", "default")?;
-    kubectl.run_with(APPLY, include_str!("derived.yaml"))?;
+    kubectl.run("create deployment web --image=none")?;
+    kubectl.run("create ingress web --rule=a/b=c:80")?;
+    for (types, count) in [
+        ("deployments.v1.apps/web", 1),
+        ("Deployment.apps web", 1),
+        ("ingress.networking/web", 1),
+        ("deploy,ing", 2),
+        ("deploy/web ing/web", 2),
+        ("all", 1),
+        ("pods.v1.", 0),
+    ] {
+        ensure!(changes(kubectl, types)?.len() == count, "{types}");
+    }
+    for (command, message) in [
+        ("history deplyoment/web", r#"resource type "deplyoment""#),
+        ("history deploy.batch", "resource type"),
+        ("history secert/db --purge --yes", "resource type"),
+        ("history 4711", "--change 4711"),
+    ] {
+        fails(kubectl, command, message)?;
+    }
+    kubectl.run("delete deploy,ing web")?;
+    fails(kubectl, "undo deploy/web svc/web --yes", "no update or deletion of svc/web")?;
+    contains(&xebec(kubectl, "undo deploy,ing web --yes")?, "2 changes are undone.")?;
+    kubectl.run("get deploy,ing web")?;
+    a_period_is_undone(kubectl)
+}
 
-    kubectl.run("create priorityclass usual --value=7 --global-default")?;
-    delete_and_undo("pod/spread", &|| kubectl.fail("get pod/spread", ""))?;
-    shows("pod/spread", "{.spec.priority}", "7")?;
-
-    shows("sts/db", "{.status.currentRevision}", "db-")?;
-    kubectl.run("set image sts/db db=db:2")?;
-    delete_and_undo("sts/db", &|| kubectl.fail("get pod/db-0", ""))?;
-    shows("pods -l app=db", "{..image}", "db:1 db:2")?;
-
-    // Every token begins with these characters in base64.
-    shows("secret/token", "{.data.token}", "ZXlK")?;
-    let plan = delete_and_undo("sa/default", &|| {
-        kubectl.run("get sa/default")?;
-        kubectl.fail("get secret/token", "")
-    })?;
-    contains(&plan, "it gets a new token")?;
-    shows("secret/token", "{.data.token}", "ZXlK")
+/// Checks the flags `--since` and `--user`, and what the command says if all of its objects conflict.
+fn a_period_is_undone(kubectl: &Kubectl) -> Result<()> {
+    let undo = format!("undo --since={} --user=intern --yes", jiff::Timestamp::now());
+    kubectl.run("--as=intern --as-group=system:masters label deploy,ing web by=intern")?;
+    kubectl.run("label deploy,ing web by=admin later=kept --overwrite")?;
+    fails(kubectl, &undo, "because of the conflicts")?;
+    fails(kubectl, &format!("{undo} --partial"), "nothing was changed")?;
+    contains(&xebec(kubectl, &format!("{undo} --overwrite"))?, "2 changes are undone.")?;
+    ensure!(get(kubectl, "ing/web")?["metadata"]["labels"] == json!({"later": "kept"}));
+    kubectl.run("--as=intern --as-group=system:masters label ing web repaired=yes")?;
+    contains(&xebec(kubectl, &format!("{undo} --overwrite"))?, "are left alone")
 }

@@ -2,6 +2,7 @@
 //! object of every kind.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -98,9 +99,9 @@ impl Resource {
 
     /// Returns the smallest valid object of this resource's kind. `namespace` may be empty.
     pub fn example(&self, namespace: &str) -> Value {
-        let examples: BTreeMap<String, Value> =
-            serde_json::from_str(include_str!("examples.json")).expect("examples.json");
-        let mut object = examples.get(&self.kind).cloned().unwrap_or(json!({}));
+        static EXAMPLES: LazyLock<BTreeMap<String, Value>> =
+            LazyLock::new(|| serde_json::from_str(include_str!("examples.json")).expect("examples.json"));
+        let mut object = EXAMPLES.get(&self.kind).cloned().unwrap_or(json!({}));
         let text = object.to_string().replace("$NS", namespace);
         object = serde_json::from_str(&text).expect("JSON");
         object["apiVersion"] = json!(self.api_version);

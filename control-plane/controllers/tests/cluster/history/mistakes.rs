@@ -1,0 +1,147 @@
+//! Tests what an undo restores, and that it never guesses when a name could refer to two different changes.
+
+use anyhow::{Context, Result};
+use api_machinery::ObjectExt;
+use history::api::{Action, Effect, Query};
+use serde_json::{Value, json};
+
+use super::{
+    MASTERS, changes, conflicts, create_namespace, from_now, from_now_by, label, named, object, plan, says, undo,
+    writes,
+};
+use crate::fixture::{Api, Cluster, fails};
+use crate::{selector, template};
+
+fn pod(name: &str, is_privileged: bool) -> Value {
+    let container = json!({"name": "c", "image": "i", "securityContext": {"privileged": is_privileged}});
+    json!({"metadata": {"name": name}, "spec": {"containers": [container]}})
+}
+
+/// Sets the Pod Security level of the namespace `shop`.
+async fn enforce(api: &Api, level: Option<&str>) -> Result<()> {
+    api.merge("namespaces/shop", label("pod-security.kubernetes.io/enforce", level)).await.map(drop)
+}
+
+#[tokio::test]
+async fn undo_does_not_guess_which_change_an_ambiguous_name_means() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &cluster.api();
+    let shop = create_namespace(api, "shop").await?;
+    shop.create("pods", pod("tools", true)).await?;
+    enforce(api, Some("baseline")).await?;
+    api.remove("namespaces/shop").await?;
+
+    // The same request continues after the obstacle was removed, and afterwards means that repair.
+    let namespace = &object("namespace/shop");
+    fails(undo(api, namespace).await, "violates PodSecurity")?;
+    enforce(api, Some("privileged")).await?;
+    says(&undo(api, namespace).await?, "continues an earlier undo")?;
+    shop.get("pods/tools").await?;
+    assert_eq!(plan(api, namespace).await?.steps[0].effect, Effect::Revert);
+
+    api.remove("namespaces/shop").await?;
+    api.create("namespaces", named("shop")).await?;
+    enforce(api, Some("restricted")).await?;
+    let known = changes(api, namespace.clone()).await?;
+    let deletion = known.iter().find(|change| change.action == Action::Delete);
+    for change in [deletion.context("no deletion")?, &known[0]] {
+        fails(undo(api, namespace).await, &format!("xebec undo --change {}", change.id))?;
+    }
+    assert_eq!(changes(api, namespace.clone()).await?, known, "something was written");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn undo_keeps_a_recreated_object_if_admission_would_reject_the_deleted_original() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &create_namespace(&cluster.api(), "shop").await?;
+    api.create("pods", pod("web", true)).await?;
+    let period = Query { objects: object("pods").objects, ..from_now() };
+    api.remove("pods/web").await?;
+    let replacement = api.create("pods", pod("web", false)).await?;
+    enforce(api, Some("baseline")).await?;
+
+    fails(undo(api, &period).await, "violates PodSecurity")?;
+    let partial = undo(api, &Query { partial: true, ..period.clone() }).await?;
+    assert!(!writes(&partial) && conflicts(&partial) > 0, "{partial:?}");
+    assert_eq!(api.get("pods/web").await?.uid(), replacement.uid());
+
+    enforce(api, None).await?;
+    undo(api, &period).await?;
+    assert_eq!(api.get("pods/web").await?["spec"]["containers"][0]["securityContext"]["privileged"], true);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn one_undo_restores_objects_deleted_from_several_namespaces_and_at_cluster_scope() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &cluster.api();
+    let mut objects = Vec::new();
+    for name in ["a", "b"] {
+        let api = create_namespace(api, name).await?;
+        api.create("configmaps", named(name)).await?;
+        let map = api.merge(&format!("configmaps/{name}"), label("app", "shop")).await?;
+        let class = api.create("priorityclasses", json!({"metadata": {"name": name}, "value": 1})).await?;
+        objects.push((api.clone(), format!("configmaps/{name}"), map));
+        objects.push((api, format!("priorityclasses/{name}"), class));
+    }
+    let period = from_now_by("intern");
+    for (api, target, _) in &objects {
+        api.as_user("intern", MASTERS).remove(target).await?;
+    }
+
+    let plan = undo(&api.in_namespace(""), &period).await?;
+    for (api, target, before) in &objects {
+        let after = api.get(target).await?;
+        assert_eq!(after.uid(), before.uid(), "{plan:?}");
+        assert_eq!(after.label("app"), before.label("app"));
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn fields_derived_by_admission_and_controllers_survive_an_undo() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &create_namespace(&cluster.api(), "shop").await?;
+    let mut spread = pod("spread", false);
+    spread["metadata"]["labels"] = json!({"app": "spread"});
+    let mut term = json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": ["app"]});
+    spread["spec"]["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    term["maxSkew"] = 1.into();
+    term["whenUnsatisfiable"] = "DoNotSchedule".into();
+    spread["spec"]["topologySpreadConstraints"] = json!([term]);
+    api.create("pods", spread).await?;
+    api.create("priorityclasses", json!({"metadata": {"name": "usual"}, "value": 7, "globalDefault": true})).await?;
+    api.remove("pods/spread").await?;
+    undo(api, &object("pod/spread")).await?;
+    assert_eq!(api.get("pods/spread").await?["spec"]["priority"], 7);
+
+    let spec = json!({"replicas": 2, "podManagementPolicy": "Parallel", "selector": selector("db"), "template": template("db", "db:1"),
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 1}}});
+    api.create("statefulsets", json!({"metadata": {"name": "db"}, "spec": spec})).await?;
+    api.eventually("statefulsets/db", |set| set.text(&["status", "currentRevision"]).starts_with("db-")).await;
+    api.merge("statefulsets/db", json!({"spec": {"template": template("db", "db:2")}})).await?;
+    api.eventually("statefulsets/db", |set| set["status"]["observedGeneration"] == 2).await;
+    api.remove("statefulsets/db").await?;
+    api.eventually_gone("pods/db-0").await;
+    undo(api, &object("sts/db")).await?;
+    for (pod, image) in [("pods/db-0", "db:1"), ("pods/db-1", "db:2")] {
+        api.eventually(pod, |pod| pod["spec"]["containers"][0]["image"] == image).await;
+    }
+
+    let metadata = json!({"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}});
+    api.create("secrets", json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"})).await?;
+    // Every token begins with these characters in base64.
+    let has_token = |secret: &Value| secret.text(&["data", "token"]).starts_with("ZXlK");
+    api.eventually("secrets/token", has_token).await;
+    api.delete("serviceaccounts/default").await?;
+    api.eventually("serviceaccounts/default", |_| true).await;
+    api.eventually_gone("secrets/token").await;
+    says(&undo(api, &object("sa/default")).await?, "it gets a new token")?;
+    api.eventually("secrets/token", has_token).await;
+    cluster.stop().await;
+    Ok(())
+}
