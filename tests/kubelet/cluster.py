@@ -33,11 +33,6 @@ KUBELET_CONFIG = {
 }
 
 
-def wait(condition: Callable[[], object], seconds: float = TIMEOUT_SECONDS) -> bool:
-    """Whether the condition came true in time. An OSError counts as not yet."""
-    return within(seconds, condition, 0.5, ignoring=[OSError])
-
-
 class Cluster:
     def __init__(self, root: Path, logs: Path, xebec: str, images: Path, kubelet: str | None) -> None:
         self.root, self.logs = root, logs
@@ -68,7 +63,7 @@ class Cluster:
             threading.Thread(target=self.watch, args=(resource, receive), daemon=True).start()
 
     def require(self, what: str, condition: Callable[[], object]) -> None:
-        if not wait(condition):
+        if not within(TIMEOUT_SECONDS, condition, 0.5, ignoring=[OSError]):
             raise SystemExit(f"error: timed out waiting until {what}; see the logs in {self.logs}")
 
     def start(self, process: str) -> None:

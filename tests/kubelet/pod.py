@@ -8,7 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from cluster import NAMESPACE, NODE, Cluster, Json, wait
+from cluster import NAMESPACE, NODE, TIMEOUT_SECONDS, Cluster, Json
+from testbed import within
 
 STATUS_LISTS = ("initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses")
 
@@ -49,7 +50,7 @@ class Pod:
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
         """A timeout is a result, which is compared like any other. Later waits of that pod are short."""
-        if not (wait(condition, 20) if self.timeouts else wait(condition)):
+        if not within(20 if self.timeouts else TIMEOUT_SECONDS, condition, 0.5, ignoring=[OSError]):
             self.timeouts.append(what)
 
     @property

@@ -8,7 +8,7 @@ import sys
 import urllib.request
 
 import upstream
-from upstream import ADDRESS, ETCD, NODE, kill, sh, start, testbed, wait
+from upstream import ADDRESS, ETCD, NODE, kill, retry_sh, sh, start, testbed
 
 XEBEC, IMAGES = sys.argv[1:3]
 OBJECTS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "objects.yaml")
@@ -46,7 +46,7 @@ def compare(before, source):
     """Without controllers, so that nobody changes anything."""
     sh(f"rm -rf copy; {XEBEC} import {source} --data-dir copy")
     start("copy", f"{XEBEC} server --data-dir copy --disable-agent --controllers=-ttl-controller")
-    wait("kubectl get --raw /readyz")
+    retry_sh("kubectl get --raw /readyz")
     after, found = objects(), []
     for name, old in before.items():
         new = after.get(name)
@@ -75,7 +75,7 @@ def old_cluster():
     """Returns its objects, with the kubelet frozen and only etcd left of the control plane."""
     upstream.control_plane()
     upstream.node(IMAGES)
-    wait(f"kubectl apply -f '{OBJECTS}'")
+    retry_sh(f"kubectl apply -f '{OBJECTS}'")
     for workload in "deployment/web", "statefulset/db", "daemonset/logs":
         sh(f"kubectl rollout status {workload} --timeout 5m")
     sh("kubectl wait job/once --for condition=Complete --timeout 5m")
@@ -95,7 +95,7 @@ def take_over(containers):
     assert all(part in report for part in ("CoreDNS", "kube-proxy", "/run/local-path", "api.example", "10.244.0.0/16"))
     start("master", f"{XEBEC} server --data-dir master --disable-agent")
     sh(f"kill -CONT {testbed.pid('kubelet')}")
-    wait("kubectl get --raw /readyz")
+    retry_sh("kubectl get --raw /readyz")
     request = urllib.request.Request(f"https://{ADDRESS}:6443/api", headers={"Authorization": f"Bearer {token}"})
     urllib.request.urlopen(request, context=ssl.create_default_context(cafile="pki/ca.crt"))
     sh("kubectl create service nodeport second --tcp 80 --node-port 30080 2>&1 | grep 'already allocated'")
@@ -106,7 +106,7 @@ def take_over(containers):
     kill("kubelet")
     sh(f"kubectl label node {NODE} node-restriction.kubernetes.io/xebec-master=true")
     upstream.kubelet("--rotate-server-certificates")
-    assert wait("kubectl logs db-0") == "open sesame\n"
+    assert retry_sh("kubectl logs db-0") == "open sesame\n"
     assert sh(CONTAINERS) == containers
     assert len(sh("kubectl get replicasets,controllerrevisions -o name").split()) == 3
     print("no container was restarted", flush=True)
@@ -117,7 +117,7 @@ def change_node_over():
     before = sh(uid)
     sh(f"kubectl drain {NODE} --ignore-daemonsets --delete-emptydir-data --timeout 3m")
     kill("kubelet")
-    wait("ctr -n k8s.io tasks list -q | xargs -r -n 1 ctr -n k8s.io tasks kill --signal SIGKILL")
+    retry_sh("ctr -n k8s.io tasks list -q | xargs -r -n 1 ctr -n k8s.io tasks kill --signal SIGKILL")
     kill("containerd")
     sh(f"kubectl wait node/{NODE} --for condition=Ready=Unknown --timeout 3m")
     sh(f"mkdir -p node/agent/images; cp '{IMAGES}' node/agent/images")
@@ -126,7 +126,7 @@ def change_node_over():
         --eviction-hard memory.available<10Mi""")
     sh(f"kubectl uncordon {NODE}")
     for workload in "deployment/web", "statefulset/db", "daemonset/logs":
-        wait(f"kubectl exec {workload} -- cat /password/word")
+        retry_sh(f"kubectl exec {workload} -- cat /password/word")
     assert sh(uid) == before
 
 

@@ -17,7 +17,7 @@ def sh(command):
     return done.stdout
 
 
-def wait(command):
+def retry_sh(command):
     """Repeats the command until it succeeds, and returns what it printed. The last attempt shows why it did not."""
     printed = []
     within(240, lambda: printed.append(sh(command)) or printed, 2, ignoring=[AssertionError])
@@ -63,7 +63,7 @@ def control_plane():
         --allow-privileged --client-ca-file pki/ca.crt --tls-cert-file pki/apiserver.crt --tls-private-key-file pki/apiserver.key
         --service-cluster-ip-range 10.96.0.0/12 --service-account-issuer https://kubernetes.default.svc.cluster.local
         --service-account-key-file pki/sa.pub --service-account-signing-key-file pki/sa.key --encryption-provider-config encryption.json""")
-    wait("kubectl --kubeconfig super-admin.conf get --raw /readyz")
+    retry_sh("kubectl --kubeconfig super-admin.conf get --raw /readyz")
     sh("kubectl --kubeconfig super-admin.conf create clusterrolebinding kubeadm:cluster-admins --clusterrole cluster-admin "
        "--group kubeadm:cluster-admins")
     os.environ["KUBECONFIG"] = os.path.abspath("admin.conf")
@@ -88,7 +88,7 @@ def node(images):
             sandbox_image = "docker.io/library/xebec-example:1"
             restrict_oom_score_adj = true""")
     start("containerd", "containerd --config containerd.toml")
-    wait(f"ctr -n k8s.io images import '{images}'")
+    retry_sh(f"ctr -n k8s.io images import '{images}'")
     show_kubelet_its_sysctls()
     write("kubelet.json", {
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "clusterDNS": ["10.96.0.10"],

@@ -8,7 +8,7 @@ import threading
 import time
 
 import etcd3
-from testbed import within
+from testbed import wait
 
 LIMIT = 30
 
@@ -17,11 +17,6 @@ def check(what, holds):
     if not holds:
         sys.exit(f"etcd3: not so: {what}")
     print(f"etcd3: {what}", flush=True)
-
-
-def until(what, condition):
-    """Waits for a condition that the other side brings about."""
-    check(what, within(LIMIT, condition, 0.05))
 
 
 def keys(client):
@@ -89,7 +84,7 @@ def leases(client):
         answers = list(lease.refresh())
         time.sleep(0.5)
     check("it is kept alive", answers[0].TTL == 2 and client.get("l/a")[0] == b"1")
-    until("it ends with its key when it is not", lambda: client.get("l/a") == (None, None))
+    wait("it ends with its key when it is not", lambda: client.get("l/a") == (None, None), seconds=LIMIT)
     lease = client.lease(600)
     client.put("l/b", "1", lease=lease)
     lease.revoke()

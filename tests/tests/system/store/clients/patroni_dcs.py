@@ -11,7 +11,7 @@ import sys
 import time
 
 from patroni.dcs import get_dcs
-from testbed import within
+from testbed import wait
 
 TTL = 4
 LIMIT = 40
@@ -28,11 +28,6 @@ def member(name, ctl=False):
         "scope": "demo", "namespace": "/service/", "name": name, "ttl": TTL, "loop_wait": 1, "retry_timeout": 5,
         "patronictl": ctl, "etcd3": {"hosts": [sys.argv[1]]},
     })
-
-
-def until(what, condition):
-    """Waits for a condition that the other side brings about."""
-    check(what, within(LIMIT, condition, 0.1))
 
 
 def be_the_silent_leader():
@@ -67,7 +62,7 @@ def main():
         nonlocal cluster
         cluster = two.get_cluster()
         return cluster.config and len(cluster.members) == 2 and cluster.leader
-    until("all of it is seen by watch", seen)
+    wait("all of it is seen by watch", seen, seconds=LIMIT)
     check("the system's id", cluster.initialize == "7000000000000000001")
     check("the configuration", cluster.config.data == {"ttl": TTL})
     check("the members", sorted(m.name for m in cluster.members) == ["one", "two"])
@@ -77,10 +72,10 @@ def main():
     check("an old version writes nothing", not two.set_config_value("{}", "1"))
     check("the known version writes", two.set_config_value('{"ttl":7}', version))
     check("a failover is asked for", two.manual_failover("one", "two"))
-    until("the failover is seen", lambda: two.get_cluster().failover)
+    wait("the failover is seen", lambda: two.get_cluster().failover, seconds=LIMIT)
     check("the failover names both", (lambda f: (f.leader, f.candidate))(two.cluster.failover) == ("one", "two"))
     check("the failover is cancelled", two.manual_failover(None, None, version=two.cluster.failover.version))
-    until("it is gone", lambda: not two.get_cluster().failover)
+    wait("it is gone", lambda: not two.get_cluster().failover, seconds=LIMIT)
     check("history is written", two.set_history_value("[[1,2,\"reason\"]]"))
     sync = two.write_sync_state("one", ["two"], None, version=None)
     check("synchronous standbys are written", sync)
@@ -101,14 +96,14 @@ def main():
         # Wakes when the leader's key goes.
         two.watch(two.get_cluster().leader and two.cluster.leader.version, 1)
         return two.get_cluster().is_unlocked()
-    until("the silent leader's lock ends with its lease", unlocked)
+    wait("the silent leader's lock ends with its lease", unlocked, seconds=LIMIT)
     check("its member is gone, too", [m.name for m in two.cluster.members] == ["two"])
     check("two takes the lock", two.attempt_to_acquire_leader())
-    until("two leads", lambda: two.get_cluster().leader_name == "two")
+    wait("two leads", lambda: two.get_cluster().leader_name == "two", seconds=LIMIT)
     check("two keeps its lock", two.update_leader(two.get_cluster(), 200, None, None))
-    until("its position is seen", lambda: two.get_cluster().status.last_lsn == 200)
+    wait("its position is seen", lambda: two.get_cluster().status.last_lsn == 200, seconds=LIMIT)
     check("two gives its lock up", two.delete_leader(two.get_cluster().leader))
-    until("nobody leads", lambda: two.get_cluster().is_unlocked())
+    wait("nobody leads", lambda: two.get_cluster().is_unlocked(), seconds=LIMIT)
     ctl = member("ctl", ctl=True)
     check("patronictl sees the members", len(ctl.get_cluster().members) == 1)
     check("patronictl removes the cluster", ctl.delete_cluster())
