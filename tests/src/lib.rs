@@ -4,6 +4,7 @@
 //! It uses the product only through the `xebec` binary and its public APIs.
 
 mod certificates;
+mod curl;
 mod firewall;
 mod identity_provider;
 mod pages;
@@ -11,6 +12,7 @@ mod web;
 mod websocket;
 
 pub use certificates::Certificates;
+pub use curl::Curl;
 pub use firewall::{Ufw, firewall_commands};
 pub use identity_provider::IdentityProvider;
 pub use pages::{bare, block, no_procedure_left_out, no_witness_command_left_out, nothing_left_out};

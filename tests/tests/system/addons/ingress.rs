@@ -2,11 +2,10 @@
 //! root.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Cluster, WEB, cache, contains, eventually, run};
+use tests::{Cluster, Curl, WEB, cache, contains, eventually};
 
 use super::{BOATS, MASTS, WAIT_TIMEOUT, folder, has_event, prints};
 
@@ -78,9 +77,7 @@ fn traefik_serves_a_page_through_an_ingress_and_through_a_gateway_api_http_route
 
 fn serves_page(url: &str, host: &str) -> Result<()> {
     eventually(host, WAIT_TIMEOUT, || {
-        let mut curl = Command::new("curl");
-        curl.args(["-sSk", "-m5", "--noproxy", "*", "-H", &format!("Host: {host}"), url]);
-        contains(&run(&mut curl, "")?.ok()?, "on node-1")
+        contains(&Curl::new(url).insecure().timeout_seconds(5).header("Host", host).body()?, "on node-1")
     })
 }
 

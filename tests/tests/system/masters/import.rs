@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use tests::{Cluster, Etcdctl, Output, Program, StoreProcess, binary, contains, run};
+use tests::{Cluster, Curl, Etcdctl, Output, Program, StoreProcess, binary, contains, run};
 
 const K3S: &str = "mkdir db tls; cd tls
     for ca in server-ca client-ca request-header-ca; do
@@ -54,12 +54,9 @@ fn imported_cluster_serves_the_old_objects_and_accepts_the_old_credentials() -> 
     contains(&shell(old, &script)?.ok()?, "3 objects move")?;
     cluster.spawn()?;
     cluster.wait_ready()?;
-    let curl = format!(
-        "curl --noproxy '*' --cacert tls/server-ca.crt --cert tls/admin.crt --key tls/service.key \
-         https://127.0.0.1:{}/api/v1/namespaces/kube-system/secrets/a",
-        cluster.port()
-    );
-    let secret = shell(old, &curl)?.ok()?;
+    let url = format!("https://127.0.0.1:{}/api/v1/namespaces/kube-system/secrets/a", cluster.port());
+    let files = ["--cacert", "tls/server-ca.crt", "--cert", "tls/admin.crt", "--key", "tls/service.key"];
+    let secret = Curl::new(url).current_dir(old).args(files).ok()?;
     contains(&secret, "b3BlbiBzZXNhbWUh")?;
     contains(&secret, "\"old\"")?;
     contains(&cluster.kubectl()?.run("get --raw /version")?, "v1.36.")?;

@@ -10,7 +10,7 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
-use tests::{Cluster, contains, eventually, run, token};
+use tests::{Cluster, Curl, contains, eventually, run, token};
 
 /// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,15 +45,9 @@ impl Joining {
 
     /// Sends a request with curl and these flags, and returns the response's code and body.
     fn ask(&self, flags: &[&str], path: &str) -> Result<(u16, Value)> {
-        let mut command = Command::new("curl");
-        command
-            .current_dir(&self.directory)
-            .args(["--silent", "--show-error", "--write-out", "\n%{http_code}"])
-            .args(flags)
-            .arg(format!("{}{path}", self.server));
-        let printed = run(&mut command, "")?.ok()?;
-        let (body, code) = printed.rsplit_once('\n').context("a code")?;
-        Ok((code.parse()?, serde_json::from_str(body)?))
+        let (code, body) =
+            Curl::new(format!("{}{path}", self.server)).current_dir(&self.directory).args(flags).send()?;
+        Ok((code, serde_json::from_str(&body)?))
     }
 
     fn get(&self, flags: &[&str], path: &str) -> Result<Value> {

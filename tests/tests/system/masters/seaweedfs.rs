@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::json;
-use tests::{Process, cache, eventually, run};
+use tests::{Curl, Process, cache, eventually};
 
 /// The port on which SeaweedFS serves S3 without TLS.
 pub const HTTP_PORT: u16 = 8333;
@@ -69,9 +69,10 @@ impl SeaweedFs {
             if let Some(status) = self.0.ended()? {
                 return Ok(Some(status));
             }
-            curl(BUCKET_URL).or_else(|_| curl(&format!("--request POST {BUCKET_URL}")))?;
-            curl(&format!("http://127.0.0.1:{HTTP_PORT}/healthz"))?;
-            curl(&format!("--insecure https://127.0.0.1:{https_port}/healthz"))?;
+            let curl = |url: &str| Curl::new(url).timeout_seconds(10);
+            curl(BUCKET_URL).ok().or_else(|_| curl(BUCKET_URL).args(["--request", "POST"]).ok())?;
+            curl(&format!("http://127.0.0.1:{HTTP_PORT}/healthz")).ok()?;
+            curl(&format!("https://127.0.0.1:{https_port}/healthz")).insecure().ok()?;
             Ok(None)
         })?;
         exit.map_or(Ok(()), |status| bail!("SeaweedFS ended with {status}"))
@@ -84,9 +85,4 @@ impl Drop for SeaweedFs {
             let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{socket}.sock"));
         }
     }
-}
-
-fn curl(arguments: &str) -> Result<String> {
-    let arguments = format!("--noproxy * --silent --show-error --fail --max-time 10 {arguments}");
-    run(Command::new("curl").args(arguments.split(' ')), "")?.ok()
 }

@@ -1,9 +1,7 @@
 //! Three masters and a node, with workloads that make every component produce metrics.
 
-use std::process::Command;
-
 use anyhow::{Context, Result};
-use tests::{Machine, Network, ready_nodes, run, token, xebec};
+use tests::{Curl, Machine, Network, ready_nodes, token, xebec};
 
 use super::prometheus::Access;
 use super::{data, shipped, until};
@@ -59,12 +57,7 @@ impl Monitored {
 
     /// Sends a GET to a machine, and returns the status code and the body. An empty `token` sends no credentials.
     pub fn get(&self, machine: &Machine, port_and_path: &str, token: &str) -> Result<(u16, String)> {
-        let mut curl = Command::new("curl");
-        curl.args(["-sS", "--noproxy", "*", "-w", "%{stderr}%{http_code}", "--cacert"]).arg(&self.access.ca);
-        if !token.is_empty() {
-            curl.args(["--oauth2-bearer", token]);
-        }
-        let output = run(curl.arg(format!("https://{}:{port_and_path}", machine.host.address)), "")?;
-        Ok((output.stderr.parse().context(output.stderr)?, output.stdout))
+        let curl = Curl::new(format!("https://{}:{port_and_path}", machine.host.address)).trusting(&self.access.ca);
+        if token.is_empty() { curl.send() } else { curl.args(["--oauth2-bearer", token]).send() }
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Process, cache, free_port, from_conda, run};
+use tests::{Curl, Process, cache, free_port, from_conda};
 
 /// Returns the path of conda-forge's Prometheus, because Debian's cannot discover targets in Kubernetes. Without it the test counts as
 /// skipped.
@@ -80,10 +80,9 @@ impl Prometheus {
     }
 
     pub fn query(&self, query: &str) -> Result<Vec<Value>> {
-        let mut curl = Command::new("curl");
-        curl.args(["-sS", "--noproxy", "*", "--data-urlencode", "query@-"]);
-        curl.arg(format!("http://127.0.0.1:{}/api/v1/query", self.port));
-        let response = run(&mut curl, query)?.ok().with_context(|| self.process.tail())?;
+        let curl = Curl::new(format!("http://127.0.0.1:{}/api/v1/query", self.port));
+        let response =
+            curl.args(["--data-urlencode", &format!("query={query}")]).body().with_context(|| self.process.tail())?;
         let response: Value = serde_json::from_str(&response)?;
         ensure!(response["status"] == "success", "{query}: {response}");
         Ok(items(&response["data"]["result"]).cloned().collect())

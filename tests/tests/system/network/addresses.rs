@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::{Kubectl, Machine, Network, WEB, binary, contains, eventually, ready_nodes, run, token};
+use tests::{Curl, Kubectl, Machine, Network, WEB, binary, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -297,8 +297,8 @@ fn further_addresses_need_a_label(node: &Machine, kubectl: &Kubectl) -> Result<(
         kubectl.run(&format!("label node node-0 {label}{change}"))?;
         for address in [second.as_str(), "127.0.0.1"] {
             eventually("the node follows its label", WAIT_TIMEOUT, || {
-                let output = run(node.host.command("curl").args(["-fsm9", "--noproxy", "*", address]), "")?;
-                ensure!(output.ok().is_ok() == is_served, "{address} after {label}{change}");
+                let page = Curl::on(&node.host, address).timeout_seconds(9).ok();
+                ensure!(page.is_ok() == is_served, "{address} after {label}{change}");
                 Ok(())
             })?;
         }

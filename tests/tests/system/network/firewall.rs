@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Kubectl, Machine, Network, Process, Ufw, binary, cache, contains, eventually, firewall_commands, ready_nodes, run,
+    Curl, Kubectl, Machine, Network, Process, Ufw, binary, cache, contains, eventually, firewall_commands, ready_nodes,
+    run,
 };
 
 /// The timeout for one step on a busy machine.
@@ -47,7 +48,7 @@ fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is
 
     a_pod_reaches_the_api_and_the_agent(&kubectl, &master)?;
 
-    let healthz = || sh("curl -s --noproxy '*' http://127.0.0.1:10248/healthz");
+    let healthz = || Curl::on(&master.host, "http://127.0.0.1:10248/healthz").body();
     sh("ufw insert 1 deny from 10.42.0.0/16")?;
     eventually("the check fails", TIMEOUT, || {
         contains(&healthz()?, "pods cannot connect to the Service kubernetes at 10.43.0.1:443")?;

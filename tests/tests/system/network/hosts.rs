@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
+use tests::{Curl, Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -123,10 +123,8 @@ impl Site {
 
     fn works(&self) -> Result<()> {
         let url = format!("http://{}/cgi-bin/size", self.nodes[0].host.address);
-        let upload = format!(
-            "head -c 1000000 /dev/zero | curl -sS --noproxy '*' -m 10 --connect-timeout 2 --data-binary @- {url}"
-        );
-        contains(&sh(Command::new("sh"), &upload)?, "1000000")?;
+        let upload = Curl::new(url).timeout_seconds(10).args(["--connect-timeout", "2"]).post("0".repeat(1_000_000));
+        contains(&upload.body()?, "1000000")?;
         let name = "exec sink -- timeout 5 nslookup -type=a kubernetes.default.svc.cluster.local";
         contains(&self.kubectl.run(name)?, "10.43.0.1\n")
     }

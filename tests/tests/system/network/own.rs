@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use tests::{Host, Kubectl, Machine, Network, Process, cache, contains, eventually, ready_nodes, run};
+use tests::{Curl, Host, Kubectl, Machine, Network, Process, cache, contains, eventually, ready_nodes, run};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -125,8 +125,8 @@ fn pods_services_and_dns_work_with_third_party_cni_kube_proxy_and_coredns() -> R
     kubectl.run_with("apply -f -", WEB)?;
     kubectl.run("wait pod/web --for=condition=Ready --timeout=90s")?;
     contains(&kubectl.run("get pod web -o jsonpath={.status.podIP}")?, "10.42.200.")?;
-    let host_port = format!("curl -sS -m 10 http://{}:8081/", node.host.address);
-    contains(&sh(&node.host, &host_port)?, "hello")?;
+    let host_port = format!("http://{}:8081/", node.host.address);
+    contains(&Curl::on(&node.host, host_port).timeout_seconds(10).body()?, "hello")?;
 
     let programs = cache().map(|cache| cache.join("upstream/bin"));
     let Some(programs) = programs.filter(|folder| folder.join("coredns").is_file()) else {

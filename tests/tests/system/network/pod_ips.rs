@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Host, Machine, Network, contains, eventually, ready_nodes, run};
+use tests::{Curl, Host, Machine, Network, contains, eventually, ready_nodes, run};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -65,11 +65,11 @@ fn a_node_and_its_pods_have_an_address_of_each_family() -> Result<()> {
     let page = format!("{} on fd00:31::10,{ipv4}", ips.replace(' ', ","));
     for address in ["[fd00:31::10]".to_owned(), ipv4.to_string()] {
         eventually("the host port leads to the pod", WAIT_TIMEOUT, || {
-            contains(&sh(&node.host, &format!("curl -gsS -m 5 http://{address}:8081/"))?, &page)
+            contains(&Curl::on(&node.host, format!("http://{address}:8081/")).timeout_seconds(5).body()?, &page)
         })?;
         // The kubelet's certificate is for both.
-        let data = node.data_dir().display();
-        sh(&node.host, &format!("curl -gsS -m 30 --cacert {data}/server/tls/ca.crt https://{address}:10250/healthz"))?;
+        let ca = node.data_dir().join("server/tls/ca.crt");
+        Curl::on(&node.host, format!("https://{address}:10250/healthz")).trusting(&ca).send()?;
     }
     contains(&kubectl.run("get --raw /api/v1/namespaces/default/pods/web:8080/proxy/")?, &page)?;
     halt_leaves_nothing(&mut node)

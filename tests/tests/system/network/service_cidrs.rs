@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Machine, Network, WEB, contains, eventually, ready_nodes, run};
+use tests::{Curl, Machine, Network, WEB, contains, eventually, ready_nodes, run};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -31,7 +31,7 @@ fn additional_service_cidr_is_routed_and_masqueraded_until_it_is_deleted() -> Re
         kubectl.run_with("apply -f -", FURTHER)?;
         contains(&sh("ip route get 10.44.0.80")?, "dev xebec0 src 10.42.0.1")?;
         contains(&sh("nft list chain ip xebec services")?, "daddr 10.44.0.0/24 jump mark-masquerade")?;
-        contains(&sh("curl -sS --noproxy '*' -m 2 http://10.44.0.80")?, "on master")
+        contains(&Curl::on(&master.host, "http://10.44.0.80").timeout_seconds(2).body()?, "on master")
     })?;
     kubectl.run("delete service/further servicecidr/further --wait=false")?;
     eventually("the range is gone", TIMEOUT, || {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
-use tests::{Cluster, Kubectl, contains, eventually, free_port, run};
+use tests::{Cluster, Curl, Kubectl, contains, eventually, free_port, run};
 
 /// The timeout of each wait in these tests. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -188,9 +188,7 @@ fn open_ports(ip: &str, read_only: u16, cadvisor: u16) -> Result<()> {
         (cadvisor, "/metrics", "200"),
         (cadvisor, "/pods", "404"),
     ] {
-        let mut command = Command::new("curl");
-        command.args(["-s", "-o", "/dev/null", "-w", "%{http_code}"]);
-        let got = run(command.arg(format!("http://{ip}:{port}{path}")), "")?.ok()?;
+        let got = Curl::new(format!("http://{ip}:{port}{path}")).code()?.to_string();
         ensure!(got == expect, "{port}{path}: {got}");
     }
     Ok(())
@@ -198,10 +196,7 @@ fn open_ports(ip: &str, read_only: u16, cadvisor: u16) -> Result<()> {
 
 /// Sends a request to the agent, and returns the HTTP status of its response.
 fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
-    let mut command = Command::new("curl");
-    command.args(["-sk", "-o", "/dev/null", "-w", "%{http_code}"]);
-    command.args(arguments).arg(format!("https://{address}{path}"));
-    run(&mut command, "")?.ok()
+    Ok(Curl::new(format!("https://{address}{path}")).insecure().args(arguments).code()?.to_string())
 }
 
 /// Checks that the agent has the cluster authorize its requests. Accounts that may access one subresource of `nodes` send requests to the

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
+use tests::{Curl, Kubectl, Machine, Network, contains, eventually, ready_nodes, token};
 
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -68,9 +68,7 @@ impl Node {
 
     fn health_says(&self, expected: &str) -> Result<()> {
         eventually(expected, TIMEOUT, || {
-            let mut curl = self.machine.host.command("curl");
-            curl.args(["-sS", "--noproxy", "*", "http://127.0.0.1:10248/healthz"]);
-            contains(&run(&mut curl, "")?.ok()?, expected)
+            contains(&Curl::on(&self.machine.host, "http://127.0.0.1:10248/healthz").body()?, expected)
         })
     }
 }

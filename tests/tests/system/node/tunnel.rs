@@ -1,12 +1,10 @@
 //! Tests that masters without a node reach workloads through the tunnels that the agents open to them, using a node that accepts no
 //! connections from outside. Needs root.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Background, Host, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, run, token};
+use tests::{Background, Curl, Host, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -102,10 +100,7 @@ fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
     forward.says("Forwarding from 127.0.0.1:", WAIT_TIMEOUT)?;
     let printed = forward.so_far().join("\n");
     let port = printed.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next());
-    let mut stream = TcpStream::connect(format!("127.0.0.1:{}", port.context("a port")?))?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
+    let response = Curl::new(format!("http://127.0.0.1:{}/", port.context("a port")?)).ok()?;
     contains(&response, "on worker")
 }
 

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
+use tests::{Curl, Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -54,9 +54,7 @@ impl Cluster {
 
 fn health_says(machine: &Machine, expected: &str) -> Result<()> {
     eventually(expected, TIMEOUT, || {
-        let mut curl: Command = machine.host.command("curl");
-        curl.args(["-sS", "--noproxy", "*", "http://127.0.0.1:10248/healthz?verbose"]);
-        contains(&run(&mut curl, "")?.ok()?, expected)
+        contains(&Curl::on(&machine.host, "http://127.0.0.1:10248/healthz?verbose").body()?, expected)
     })
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rand::distr::{Alphanumeric, SampleString};
 use tests::{
-    CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built, contains, crash_count,
-    eventually, ready_nodes, run, token, xebec,
+    CLOCK_OFFSET, Cluster, Curl, Host, Machine, Network, Output, Preload, Process, binary, built, contains,
+    crash_count, eventually, ready_nodes, run, token, xebec,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -37,9 +37,8 @@ fn is_healthy(machine: &Machine) -> Result<String> {
 
 /// Sends an anonymous request from `host`, and returns the response's body and status code.
 fn curl(host: &Host, path: &str) -> Result<String> {
-    let mut command = host.command("curl");
-    command.args(["-sk", "--noproxy", "*", "-m", "10", "-w", " %{http_code}"]);
-    run(command.arg(format!("https://127.0.0.1:6443{path}")), "")?.ok()
+    let (code, body) = Curl::on(host, format!("https://127.0.0.1:6443{path}")).insecure().timeout_seconds(10).send()?;
+    Ok(format!("{body} {code}"))
 }
 
 fn ip(host: &Host, arguments: &str) -> Result<()> {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes, run, token};
+use tests::{
+    Curl, Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes, run, token,
+};
 
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -42,7 +44,7 @@ fn replaced(machine: &Machine, former: &str) -> Result<String> {
     eventually("another DNS process serves", TIMEOUT, || {
         let found = dns_processes(machine)?;
         ensure!(found.len() == 1 && found[0] != former, "{found:?}");
-        let health = sh(machine, "curl -s --noproxy '*' http://127.0.0.1:10248/healthz")?;
+        let health = Curl::on(&machine.host, "http://127.0.0.1:10248/healthz").body()?;
         ensure!(health == "ok", "{health}");
         Ok(found[0].clone())
     })

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use tests::{Background, contains, eventually, run};
+use tests::{Background, Curl, contains, eventually, run};
 
 use super::TIMEOUT;
 use super::programs::{apply, manifest};
@@ -69,7 +69,5 @@ pub fn ingress_address(site: &Site) -> Result<Ipv4Addr> {
 }
 
 pub fn page(ingress: Ipv4Addr) -> Result<String> {
-    let mut curl = Command::new("curl");
-    curl.args(["-fsSm10", "--noproxy", "*", "-H", "Host: shop.example"]);
-    run(curl.arg(format!("http://{ingress}/")), "")?.ok()
+    Curl::new(format!("http://{ingress}/")).timeout_seconds(10).header("Host", "shop.example").ok()
 }

@@ -2,7 +2,7 @@
 //! disrupted when Xebec restarts or crashes.
 
 use anyhow::{Result, ensure};
-use tests::{Machine, Network, binary, eventually, output, ready_nodes, token};
+use tests::{Curl, Machine, Network, binary, eventually, ready_nodes, token};
 
 use super::findings::{errors, unexplained};
 use super::site::{FULL, version};
@@ -38,9 +38,7 @@ pub fn run(pods: usize) -> Result<()> {
     // A change that reaches the last pod shows that the agent has processed its pods again.
     let deliver = |agent: &Machine, text: &str| -> Result<()> {
         eventually("the agent is healthy", TIMEOUT, || {
-            let mut curl = agent.host.command("curl");
-            curl.args(["-sSm10", "--fail-with-body", "--noproxy", "*"]);
-            output(curl.arg("http://127.0.0.1:10248/healthz"))
+            Curl::on(&agent.host, "http://127.0.0.1:10248/healthz").timeout_seconds(10).ok()
         })?;
         full_node::change_page(&kubectl, pods - 1, text)
     };

@@ -1,11 +1,10 @@
 //! Runs the procedures of docs/datastore/README.md for a store that is corrupt or has lost its quorum, with three members of `xebec store`.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use tests::{StoreCluster, contains, eventually, run};
+use tests::{Curl, StoreCluster, contains, eventually};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,10 +51,8 @@ fn raise_corrupt(cluster: &StoreCluster, at: usize, id: &str) -> Result<()> {
         "memberID": u64::from_str_radix(id, 16)?.to_string(),
         "alarm": "CORRUPT",
     });
-    let mut curl = Command::new("curl");
-    curl.args(["--silent", "--show-error", "--fail", "--data", &body.to_string()])
-        .arg(format!("{}/v3/maintenance/alarm", cluster.members[at].client));
-    contains(&run(&mut curl, "")?.ok()?, "CORRUPT")
+    let url = format!("{}/v3/maintenance/alarm", cluster.members[at].client);
+    contains(&Curl::new(url).post(body).ok()?, "CORRUPT")
 }
 
 /// Checks that after two of three members are lost, the third continues alone when it is started with `--force-new-cluster`. Its later

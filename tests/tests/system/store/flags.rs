@@ -6,7 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::{Certificates, Etcdctl, Output, Process, binary, contains, etcd_3_4, etcd_3_5, eventually, free_port, run};
+use tests::{
+    Certificates, Curl, Etcdctl, Output, Process, binary, contains, etcd_3_4, etcd_3_5, eventually, free_port, run,
+};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,9 +45,7 @@ fn log(folder: &Path) -> Result<String> {
 
 /// Returns the response body of a plain HTTP GET.
 fn get(url: &str) -> Result<String> {
-    let mut curl = Command::new("curl");
-    curl.args(["--silent", "--show-error", "--fail", url]);
-    run(&mut curl, "")?.ok()
+    Curl::new(url).ok()
 }
 
 /// Returns the arguments after `etcd` in `/etc/kubernetes/manifests/etcd.yaml`, as kubeadm 1.36 writes them for etcd 3.6 or, with

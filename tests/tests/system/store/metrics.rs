@@ -1,12 +1,10 @@
 //! Tests that the store's `/metrics` matches `docs/datastore/metrics.md`, and that the values change when something happens.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use tests::{StoreCluster, eventually, repository};
+use anyhow::{Result, ensure};
+use tests::{Curl, StoreCluster, eventually, repository};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -15,14 +13,7 @@ type Families = BTreeMap<String, String>;
 
 /// Returns the `/metrics` page of the member at `port`.
 fn page(port: u16) -> Result<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    let request = "GET /metrics HTTP/1.1\r\nHost: store\r\nConnection: close\r\n\r\n";
-    stream.write_all(request.as_bytes())?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").context("a head")?;
-    ensure!(head.starts_with("HTTP/1.1 200"), "{head}");
-    Ok(body.to_owned())
+    Curl::new(format!("http://127.0.0.1:{port}/metrics")).ok()
 }
 
 /// Returns the name and value of each series on a metrics page.

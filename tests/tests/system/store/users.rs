@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains, convert_data, eventually,
-    released_at, run,
+    Certificates, Curl, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains, convert_data,
+    eventually, released_at, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,10 +45,8 @@ fn is_enforced(ctl: &Etcdctl) -> Result<()> {
 }
 
 fn gateway(port: u16, token: &str, path: &str, request: &Value) -> Result<Value> {
-    let mut curl = Command::new("curl");
-    curl.args(["-sS", "--noproxy", "*", "-d", "@-", "-H", &format!("Authorization: {token}")]);
-    let output = run(curl.arg(format!("http://127.0.0.1:{port}/v3/{path}")), &request.to_string())?;
-    Ok(serde_json::from_str(&output.ok()?)?)
+    let curl = Curl::new(format!("http://127.0.0.1:{port}/v3/{path}")).header("Authorization", token);
+    Ok(serde_json::from_str(&curl.post(request).body()?)?)
 }
 
 /// Checks that a token issued by the store at port `from` grants access to a key at port `to`.

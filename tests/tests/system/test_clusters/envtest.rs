@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use tests::{Certificates, Kubectl, Process, contains, eventually, free_port, run};
+use tests::{Certificates, Curl, Kubectl, Process, contains, eventually, free_port, run};
 
 use super::{Home, TIMEOUT, listeners, shows};
 
@@ -73,9 +72,7 @@ impl Environment {
             let line = format!("{parent} {} {flags}", self.assets.join(name).display());
             let process =
                 Process::start(&mut self.home.command("/usr/bin/env", &line), &self.home.path(format!("{name}.log")))?;
-            eventually(name, TIMEOUT, || {
-                run(Command::new("curl").args(["-fsSk", "--noproxy", "*", &health]), "")?.ok()
-            })?;
+            eventually(name, TIMEOUT, || Curl::new(&health).insecure().ok())?;
             anyhow::Ok(process)
         };
         let etcd = start("etcd", &flags, format!("http://{}/health", self.etcd))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{Background, Machine, Network, binary, eventually, ready_nodes, run, token};
+use tests::{Background, Curl, Machine, Network, binary, eventually, ready_nodes, token};
 
 use super::Workstation;
 
@@ -16,13 +16,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 fn rows_of(page: &mut Background) -> Result<Background> {
     page.says("#token=", WAIT_TIMEOUT)?;
     let (url, token) = page.so_far().iter().find_map(|line| line.split_once("#token=")).context("no link")?;
-    let curl = |path: &str, token: &str| {
-        let mut curl = Command::new("curl");
-        curl.args(["-sSN", "--noproxy", "*", "--oauth2-bearer", token, &format!("{url}{path}")]);
-        curl
-    };
-    let session = run(curl("session", token).arg("-XPOST"), "")?.ok()?;
-    Background::start(&mut curl("rows", &session))
+    let curl = |path: &str, token: &str| Curl::new(format!("{url}{path}")).args(["--oauth2-bearer", token]);
+    let session = curl("session", token).post("").ok()?;
+    curl("rows", &session).stream()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::{Fault, Plan, Testbed, eventually, output};
+use tests::{Curl, Fault, Plan, Testbed, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LATE: Duration = Duration::from_millis(500);
@@ -13,8 +13,7 @@ const VICTIM: usize = 1;
 /// Requests `/livez` of the master `VICTIM` with curl on the other master, and returns the response with its headers.
 fn call(testbed: &Testbed) -> Result<String> {
     let url = format!("https://{}:6443/livez", testbed.machines[VICTIM].host.address);
-    let mut curl = testbed.machines[0].host.command("curl");
-    output(curl.args(["-sSik", "--noproxy", "*", "--max-time", "5", &url]))
+    Curl::on(&testbed.machines[0].host, url).insecure().timeout_seconds(5).args(["--include"]).body()
 }
 
 /// Creates an object through the master that the test injects faults into, and returns the creation timestamp that this master gave the

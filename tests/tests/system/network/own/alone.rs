@@ -33,8 +33,8 @@ impl Cluster {
     }
 
     fn serves(&self, address: &str) -> Result<()> {
-        let curl = format!("curl -sS --noproxy '*' -m 3 http://{address}/");
-        eventually(address, WAIT_TIMEOUT, || contains(&sh(&self.node.host, &curl)?, "hello"))
+        let page = || Curl::on(&self.node.host, format!("http://{address}/")).timeout_seconds(3).body();
+        eventually(address, WAIT_TIMEOUT, || contains(&page()?, "hello"))
     }
 
     /// Checks the pod network, the service proxy, DNS, host ports, the load balancer and, if `has_policies` is set, NetworkPolicies.
