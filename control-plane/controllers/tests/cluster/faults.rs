@@ -220,6 +220,9 @@ async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     let cluster = Cluster::start().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1"}}});
     cluster.create_in::<ResourceQuota>(NS, quota).await;
+    let metadata = json!({"name": "widgets", "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
+    let rule = json!({"apiGroups": ["example.com"], "resources": ["widgets"], "verbs": ["get"]});
+    cluster.create::<ClusterRole>(json!({"metadata": metadata, "rules": [rule]})).await;
     let api = Faulty::new(cluster.client.backend().clone(), &[]);
     let faults = ["/resourcequotas/q/", "/clusterroles/view?"]
         .map(|part| api.reject("InternalError", 500, move |call| call.path.contains(part)));
@@ -231,7 +234,7 @@ async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     }
     let is_counted = |quota: &ResourceQuota| json!(quota.status)["used"]["pods"] == "0";
     cluster.eventually(NS, "q", is_counted).await;
-    let has_rules = |role: &ClusterRole| role.rules.iter().flatten().next().is_some();
+    let has_rules = |role: &ClusterRole| role.rules.iter().flatten().any(|found| json!(found) == rule);
     cluster.eventually("", "view", has_rules).await;
     quotas.abort();
     roles.abort();

@@ -6,8 +6,7 @@ use history::api::{Action, Effect, Query};
 use serde_json::{Value, json};
 
 use super::{
-    MASTERS, changes, conflicts, create_namespace, from_now, from_now_by, label, named, object, plan, says, undo,
-    writes,
+    BLOCKED, MASTERS, changes, create_namespace, from_now, from_now_by, label, named, object, plan, says, undo,
 };
 use crate::fixture::{Api, Cluster, fails};
 use crate::{selector, template};
@@ -63,8 +62,7 @@ async fn undo_keeps_a_recreated_object_if_admission_would_reject_the_deleted_ori
     enforce(api, Some("baseline")).await?;
 
     fails(undo(api, &period).await, "violates PodSecurity")?;
-    let partial = undo(api, &Query { partial: true, ..period.clone() }).await?;
-    assert!(!writes(&partial) && conflicts(&partial) > 0, "{partial:?}");
+    fails(undo(api, &Query { partial: true, ..period.clone() }).await, BLOCKED)?;
     assert_eq!(api.get("pods/web").await?.uid(), replacement.uid());
 
     enforce(api, None).await?;
