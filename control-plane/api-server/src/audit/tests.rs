@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use api_machinery::{ProtobufObject, Status};
+use api_machinery::{ProtobufObject, Schema, Status};
 use auth::Decision;
 use bytes::Bytes;
 use features::Features;

@@ -194,6 +194,7 @@ impl Cluster {
             Default::default(),
             None,
             progress,
+            Features::NEWEST,
             self.shutdown.clone(),
         );
         let controllers =
