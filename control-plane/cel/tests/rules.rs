@@ -165,7 +165,8 @@ fn estimated_cost_of_a_cel_rule_depends_on_the_size_limits_in_the_schema() {
 #[test]
 fn estimated_costs_of_cel_rules_match_upstream() {
     let schema = Node::new(serde_json::from_str(include_str!("costs.json")).expect("JSON"));
-    let environment = Environment::for_rule(&schema, false, KubernetesVersion::NEWEST).expect("an object has a type");
+    // The oldest version is the closest to that of the recording.
+    let environment = Environment::for_rule(&schema, false, KubernetesVersion::OLDEST).expect("an object has a type");
     let rows = include_str!("costs.txt").lines();
     let mut wrong = Vec::new();
     for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {

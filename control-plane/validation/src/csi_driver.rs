@@ -168,7 +168,7 @@ mod tests {
         let old = driver("attachRequired", json!(true));
         assert_eq!(
             updated(&CSI_DRIVER, driver("attachRequired", json!(false)), &old),
-            ["spec.attachedRequired: Invalid value: false: field is immutable"]
+            ["spec.attachRequired: Invalid value: false: field is immutable"]
         );
     }
 

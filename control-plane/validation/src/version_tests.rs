@@ -167,3 +167,11 @@ fn quota_update_may_keep_an_invalid_amount_but_not_introduce_one() {
     check(|features| errors("1500m", features), ["", ""]);
     check(|features| errors("1", features), ["must be an integer"; 2]);
 }
+
+#[test]
+fn selinux_change_policy_may_be_mount_option_since_1_37() {
+    let mut pod = pod(json!({}));
+    pod["spec"]["securityContext"] = json!({"seLinuxChangePolicy": "MountOption"});
+    let errors = |features| created(&*strategy_for("", "Pod", features), pod.clone());
+    check(errors, ["supported values: \"Recursive\"", ""]);
+}

@@ -300,6 +300,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    const WITHOUT_MAX_UNAVAILABLE: Features = Features::NEWEST.with(Gate::MaxUnavailableStatefulSet, false);
+
     fn revisions() -> Revisions {
         let one = |name: &str| {
             let value = json!({"metadata": {"name": name}, "revision": 1});
@@ -334,8 +336,12 @@ mod tests {
     }
 
     fn check(set: &StatefulSet, pods: &[&str], expect: &str) {
+        check_with(Features::NEWEST, set, pods, expect);
+    }
+
+    fn check_with(features: Features, set: &StatefulSet, pods: &[&str], expect: &str) {
         let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-        let actions = plan(set, &pods, &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST).expect("valid");
+        let actions = plan(set, &pods, &revisions(), Timestamp::UNIX_EPOCH, features).expect("valid");
         let line = |action: &Action| match action {
             Action::Create { ordinal, updated } => {
                 format!("+{ordinal}{}", if *updated { "new" } else { "old" })
@@ -374,7 +380,12 @@ mod tests {
         check(&set(3, "OrderedReady", json!({"partition": 0})), &all, "-2");
         check(&set(3, "OrderedReady", json!({"partition": 3})), &all, "");
         check(&set(3, "OrderedReady", json!({"partition": 2})), &["0:old:ready", "1:old:ready", "2:new:ready"], "");
-        check(&set(3, "Parallel", json!({"partition": 0, "maxUnavailable": 2})), &all, "-2");
+        check_with(
+            WITHOUT_MAX_UNAVAILABLE,
+            &set(3, "Parallel", json!({"partition": 0, "maxUnavailable": 2})),
+            &all,
+            "-2",
+        );
         check(&set(3, "Parallel", json!({"partition": 0})), &["0:old:ready", "1:old:ready", "2:new:unready"], "");
         check(&set(3, "OrderedReady", json!({"partition": 2})), &["0:old:ready"], "+1old");
     }
@@ -392,7 +403,7 @@ mod tests {
             (&["0:old:unready", "1:old:unready"], "-1"),
         ];
         for (pods, expected) in table {
-            check(&set, pods, expected);
+            check_with(WITHOUT_MAX_UNAVAILABLE, &set, pods, expected);
         }
     }
 

@@ -44,7 +44,7 @@ const CHANGES: &[(&str, &str, &[&str])] = &[
         "spec.maxReplicas: Required value: must be set and greater than 0",
         "spec.maxReplicas: Invalid value: 0: must be greater than or equal to `minReplicas`",
     ]),
-    ("/spec/minReplicas", "0", &["spec.minReplicas: Invalid value: 0: must be greater than or equal to 1"]),
+    ("/spec/minReplicas", "-1", &["spec.minReplicas: Invalid value: -1: must be greater than or equal to 0"]),
     ("/spec/scaleTargetRef/apiVersion", "", &[
         "spec.scaleTargetRef.apiVersion: Invalid value: \"\": apiVersion must specify API group",
     ]),
@@ -92,14 +92,15 @@ fn autoscaler_may_target_a_replication_controller_without_naming_an_api_group() 
 /// Checks that an autoscaler that was stored before a validation rule existed can still be updated, although it violates that rule.
 #[test]
 fn autoscaler_with_an_existing_violation_can_still_be_updated() {
+    let strategy = HorizontalPodAutoscaler { features: Features::NEWEST.with(Gate::HPAScaleToZero, false) };
     let mut old = good();
     old["spec"]["minReplicas"] = 0.into();
     old["spec"]["scaleTargetRef"]["apiVersion"] = "".into();
     let mut new = old.clone();
     new["spec"]["maxReplicas"] = 5.into();
-    assert_eq!(updated(&AUTOSCALER, new.clone(), &old), [""; 0]);
+    assert_eq!(updated(&strategy, new.clone(), &old), [""; 0]);
     new["spec"]["scaleTargetRef"]["kind"] = "StatefulSet".into();
-    assert_eq!(updated(&AUTOSCALER, new, &old).len(), 1);
-    let fresh = stored(&AUTOSCALER, good());
+    assert_eq!(updated(&strategy, new, &old).len(), 1);
+    let fresh = stored(&strategy, good());
     assert_eq!(fresh["spec"]["behavior"]["scaleDown"]["selectPolicy"], "Max");
 }

@@ -185,7 +185,8 @@ mod tests {
         ] {
             let mut errors = Errors::new();
             let value = json!({"value": "8Gi", "requestPolicy": policy});
-            capacity(&value, true, Features::NEWEST, &FieldPath::root("x"), &mut errors);
+            // Later versions reject a negative minimum before it can overflow the count of steps.
+            capacity(&value, true, Features::of(KubernetesVersion::V1_36), &FieldPath::root("x"), &mut errors);
             let found: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(found, fields, "{value}");
         }

@@ -209,8 +209,8 @@ mod tests {
                 "context.runAsUser: must be between 0 and 2147483647, inclusive",
             ),
             (
-                json!({"securityContext": {"seLinuxChangePolicy": "MountOption"}}),
-                "context.seLinuxChangePolicy: supported values: \"Recursive\"",
+                json!({"securityContext": {"seLinuxChangePolicy": "Other"}}),
+                "context.seLinuxChangePolicy: supported values: \"MountOption\", \"Recursive\"",
             ),
             (
                 json!({"hostPID": true, "shareProcessNamespace": true}),

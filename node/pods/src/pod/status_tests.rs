@@ -79,7 +79,7 @@ fn pod_without_a_sandbox_or_containers_in_the_runtime_is_pending() {
             Pending 
             i waiting PodInitializing ready=false started=false
             a waiting PodInitializing ready=false started=false
-            PodReadyToStartContainers=False - -
+            PodReadyToStartContainers=False PodSandboxNotReady no pod sandbox exists
             Initialized=False ContainersNotInitialized containers with incomplete status: [i]
             Ready=False ContainersNotReady containers with unready status: [a]
             ContainersReady=False ContainersNotReady containers with unready status: [a]
@@ -186,7 +186,7 @@ fn pod_whose_containers_completed_has_succeeded() {
         expect![[r#"
             Succeeded 10.42.0.2
             a terminated Completed ready=false started=false
-            PodReadyToStartContainers=False - -
+            PodReadyToStartContainers=False PodSandboxNotReady pod sandbox is not ready
             Initialized=True PodCompleted -
             Ready=False PodCompleted -
             ContainersReady=False PodCompleted -
@@ -205,7 +205,7 @@ fn a_failed_init_container_fails_a_pod_with_restart_policy_never() {
             Failed 10.42.0.2
             i terminated Error ready=false started=false
             a waiting PodInitializing ready=false started=false
-            PodReadyToStartContainers=False - -
+            PodReadyToStartContainers=False PodSandboxNotReady pod sandbox is not ready
             Initialized=False ContainersNotInitialized containers with incomplete status: [i]
             Ready=False PodFailed -
             ContainersReady=False PodFailed -

@@ -4,7 +4,7 @@ use api_client::Verb;
 use api_machinery::KindTable;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use features::Features;
+use features::{Features, Gate};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
@@ -72,6 +72,10 @@ fn spec_of(kind: &str) -> Value {
         "Ingress" => json!({"defaultBackend": {"service": {"name": "s", "port": {"number": 80}}}}),
         "ServiceCIDR" => json!({"cidrs": ["10.1.0.0/24"]}),
         "ResourceClaim" => json!({"devices": {}}),
+        "DeviceTaintRule" => {
+            json!({"deviceSelector": {"driver": "example.com"}, "taint": {"key": "k", "effect": "None"}})
+        }
+        "StorageVersionMigration" => json!({"resource": {"group": "", "resource": "podtemplates"}}),
         "VolumeAttachment" => {
             json!({"attacher": "a", "nodeName": "n", "source": {"persistentVolumeName": "v"}})
         }
@@ -85,10 +89,12 @@ fn kept_metadata(kind: &str) -> &'static [&'static str] {
         "Pod" => &["ownerReferences"],
         "Deployment" => &["labels"],
         "APIService"
+        | "DeviceTaintRule"
         | "FlowSchema"
         | "PriorityLevelConfiguration"
         | "ResourceClaim"
         | "ServiceCIDR"
+        | "StorageVersionMigration"
         | "ValidatingAdmissionPolicy"
         | "VolumeAttachment" => &["annotations", "finalizers", "labels", "ownerReferences"],
         _ => &[],
@@ -98,7 +104,8 @@ fn kept_metadata(kind: &str) -> &'static [&'static str] {
 #[tokio::test]
 async fn status_update_changes_only_the_fields_that_upstream_allows() {
     let cluster = Cluster::start().await;
-    let kinds = KindTable::of(Features::NEWEST);
+    // A PodCertificateRequest is left out, because it needs a signed request, and its status needs permission for the signer.
+    let kinds = KindTable::of(Features::NEWEST.with(Gate::PodCertificateRequest, false));
     let wanted = json!({
         "annotations": {"x": "new"},
         "finalizers": ["example.com/new"],

@@ -79,8 +79,8 @@ async fn device_claim_gets_its_first_satisfiable_subrequest_and_only_that_subreq
     assert_eq!(world.ask(claim.clone()).await, "b: r/two=d0 r/two=d1");
     assert_eq!(world.ask(claim).await, "a: r/one=d0");
     let written = json!(allocation(&world.stored("c1")));
-    let expect =
-        ["FromClass", "FromClaim"].map(|source| json!({"source": source, "requests": ["r/one"], "opaque": opaque}));
+    // A configuration that applies to all requests lists none.
+    let expect = ["FromClass", "FromClaim"].map(|source| json!({"source": source, "opaque": opaque}));
     assert_eq!(written["devices"]["config"], json!(expect));
     assert_eq!(written["nodeSelector"]["nodeSelectorTerms"][0]["matchFields"][0]["values"], json!(["a"]));
 }
