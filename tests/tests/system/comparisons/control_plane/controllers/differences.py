@@ -21,4 +21,17 @@ DIFFERENCES: list[Difference] = [
         source=START_TIME,
     ),
     Difference("^job-suspended-and-resumed/deadline", '"message": "Job suspended"[^]]*]', RESUMED + '}], "failed": 2', source=START_TIME),
+    Difference("^claim-of-a-pinned-pod/", "null", '"n1"', listed="A `WaitForFirstConsumer` claim whose pod sets `nodeName`"),
+    Difference(
+        "^preemption-of-a-pod-that-is-being-bound/",
+        '"victim stays": false',
+        '"victim stays": true',
+        source="pkg/scheduler/framework/preemption/executor.go: PreemptPod cancels the binding of a pod in PreBind",
+    ),
+    Difference(
+        "^nomination-while-a-volume-is-made/waiting",
+        r'"db": \[null',
+        '"db": ["n1"',
+        source="pkg/features/kube_features.go: NominatedNodeNameForExpectation is on by default",
+    ),
 ]

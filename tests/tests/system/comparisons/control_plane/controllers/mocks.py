@@ -33,8 +33,8 @@ class Mocks:
     # By the metric's name: a value, or a function of the pod.
     custom: dict[str, Json] = field(default_factory=dict)
     external: dict[str, list[str]] = field(default_factory=dict)
-    # The nodes that pass the extender's filter.
-    extender: list[str] = field(default_factory=list)
+    # The extender's response to a verb and a request.
+    extender: Callable[[str, Json], Json] = lambda _verb, _request: None
     asked: set[str] = field(default_factory=set)
 
     def measure(self, group: str, namespace: str, pods: list[Json], parts: list[str], query: dict[str, str]) -> Json:
@@ -72,7 +72,8 @@ class Mocks:
 def response(world: World, url: str, body: Json) -> Json:
     parts = unquote(urlparse(url).path).split("/")[1:]
     if parts[0] == "extender":
-        return {"nodenames": world.cases[(body.get("Pod") or body["pod"])["metadata"]["namespace"]].mocks.extender}
+        namespace = body.get("PodNamespace") or (body.get("Pod") or body["pod"])["metadata"]["namespace"]
+        return world.cases[namespace].mocks.extender(parts[1], body)
     if len(parts) == 3 and parts[1] in GROUPS:
         resource = {"name": GROUPS[parts[1]][1], "singularName": "", "namespaced": True, "kind": "MetricValueList", "verbs": ["get"]}
         return {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "/".join(parts[1:]), "resources": [resource]}

@@ -127,8 +127,8 @@ def spread(key: str, app: str, skew: int = 1, when: str = "DoNotSchedule", **mor
     return {"maxSkew": skew, "topologyKey": key, "whenUnsatisfiable": when, "labelSelector": match(app=app), **more}
 
 
-def near(kind: str, app: str) -> Json:
-    return {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": HOST, "labelSelector": match(app=app)}]}}
+def near(kind: str, app: str, **more: Json) -> Json:
+    return {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": HOST, "labelSelector": match(app=app), **more}]}}
 
 
 def rolling(**how: Json) -> Json:

@@ -33,7 +33,7 @@ class Scenario:
     name: str
     run: Run
     settings: Settings
-    # The public report that it comes from.
+    # The public report, or upstream's integration test, whose situation it plays.
     report: str = ""
     # Nothing else runs in its cluster meanwhile.
     alone: bool = False

@@ -129,7 +129,7 @@ def configuration_with_an_extender(c: Case) -> None:
     """An extender, as for shared GPUs, chooses the node for a resource that it manages."""
     serve(c.world)
     nodes = c.add_nodes(3)
-    c.mocks.extender = [nodes[1]]
+    c.mocks.extender = lambda _verb, _request: {"nodenames": [nodes[1]]}
     c.pod("model", resources={"limits": {"example.com/gpu-memory": "4"}})
     c.see("placed", lambda: c.placed("model"))
 
