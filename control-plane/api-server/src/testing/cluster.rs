@@ -67,6 +67,10 @@ impl Cluster {
 
     /// Starts a server over an existing store, with the data that an earlier server left in it.
     pub(crate) async fn start_over(store: MemoryStore) -> Self {
+        Self::start_with(store, Features::NEWEST).await
+    }
+
+    pub(crate) async fn start_with(store: MemoryStore, features: Features) -> Self {
         let directory = tempfile::tempdir().expect("directory");
         let pki = pki(directory.path());
         let url = "https://127.0.0.1:6443";
@@ -90,7 +94,7 @@ impl Cluster {
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
                 service_ranges: Default::default(),
                 commit: "test".into(),
-                features: Features::NEWEST,
+                features,
             },
             extensions: Vec::new(),
             health: Default::default(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fake_servers::patched;
+use features::{Features, Gate};
 use futures::future::join_all;
 
 use super::*;
@@ -43,7 +44,10 @@ async fn admission_webhook_receives_the_object_in_the_api_version_that_its_rules
 
 #[tokio::test]
 async fn webhook_for_a_subresource_receives_the_kind_of_the_request_body() {
-    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| allowed()).await);
+    // With this gate, no webhook would see the review.
+    let features = Features::NEWEST.with(Gate::ExcludeAdmissionWebhookVirtualResources, false);
+    let cluster = Cluster::start_with(Default::default(), features).await;
+    let server = HookServer::start(|_| allowed()).await;
     cluster.post(PODS, &pod("p")).await;
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("x")["spec"]});
     let spec = json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});

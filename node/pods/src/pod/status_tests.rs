@@ -264,7 +264,12 @@ fn an_evicted_pod_fails_once_stopped_and_keeps_that_status_after_its_containers_
     assert!(patch["conditions"].to_string().contains("DisruptionTarget"));
 
     let later = status_of(spec(), &Observed::default(), &failed);
-    assert_eq!(crate::pod::status_writer::patch(&failed, &later), None);
+    // Only the message about the sandbox changes.
+    let condition = json!({
+        "type": "PodReadyToStartContainers", "status": "False", "lastTransitionTime": "1970-01-01T00:00:00Z",
+        "reason": "PodSandboxNotReady", "message": "no pod sandbox exists",
+    });
+    assert_eq!(crate::pod::status_writer::patch(&failed, &later), Some(json!({"conditions": [condition]})));
 }
 
 #[test]
