@@ -18,6 +18,8 @@ const FILE: &str = "controller-crashes";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// How long after the start of the controllers an end of the process counts as their crash.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// How long a master that does not lead remembers its earlier crashes.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// The number of consecutive crashes that cause no delay.
 const TOLERATED_CRASHES: u32 = 2;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(20), Duration::from_secs(300));
@@ -108,6 +110,7 @@ impl CrashLoopBackoff {
                     is_recorded = false;
                     self.record(0).await;
                 }
+                () = sleep(FORGOTTEN_AFTER), if crashes > 0 => crashes = 0,
                 () = stop.cancelled() => return self.record(0).await,
             }
         }
@@ -187,5 +190,21 @@ mod tests {
             delay_of(other, server.path()).await;
         }
         assert_eq!(delay_of(Run::Crashes, server.path()).await, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_forgets_its_crashes_after_a_quiet_time() {
+        let server = tempfile::tempdir().expect("a directory");
+        let load = || CrashLoopBackoff::in_boot("a\n".into(), server.path(), &Health::default());
+        let backoff = CrashLoopBackoff { crashes: 5, ..load() };
+        let leadership = watch::Sender::new(Leadership::default());
+        let counting = backoff.count_crashes(leadership.subscribe(), CancellationToken::new());
+        let election = async {
+            sleep(2 * FORGOTTEN_AFTER).await;
+            leadership.send_modify(|now| now.is_leader = true);
+        };
+        let (outcome, ()) = tokio::join!(timeout(2 * FORGOTTEN_AFTER + STABLE_AFTER / 2, counting), election);
+        assert!(outcome.is_err());
+        assert_eq!(load().crashes, 1);
     }
 }
