@@ -21,7 +21,8 @@ kind: ConfigMap
 metadata: {name: prometheus}
 data:
   prometheus.yml: |
-    global: {scrape_interval: 1s}
+    # The interval is also the timeout of a scrape.
+    global: {scrape_interval: 5s}
     scrape_configs:
     - job_name: apiserver
       kubernetes_sd_configs: [{role: endpoints}]
