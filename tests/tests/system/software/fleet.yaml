@@ -43,7 +43,7 @@ spec:
         image: xebec-example:1
         command: [/fleet-operator]
         env: [{name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}]
-        readinessProbe: {httpGet: {scheme: HTTPS, port: 8443, path: /healthz}, periodSeconds: 1}
+        readinessProbe: {httpGet: {scheme: HTTPS, port: 8443, path: /healthz}, periodSeconds: 2, timeoutSeconds: 10}
         volumeMounts:
         - {name: operator, mountPath: /fleet-operator, readOnly: true}
         - {name: lib, mountPath: /lib, readOnly: true}

@@ -76,7 +76,7 @@ spec:
         - {name: PATRONI_KUBERNETES_POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: PATRONI_POSTGRESQL_CONNECT_ADDRESS, value: "$(PATRONI_KUBERNETES_POD_IP):5432"}
         - {name: PATRONI_RESTAPI_CONNECT_ADDRESS, value: "$(PATRONI_KUBERNETES_POD_IP):8008"}
-        readinessProbe: {httpGet: {port: 8008, path: /readiness}, periodSeconds: 1}
+        readinessProbe: {httpGet: {port: 8008, path: /readiness}, periodSeconds: 2, timeoutSeconds: 10}
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: patroni, mountPath: /patroni}

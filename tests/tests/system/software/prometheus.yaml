@@ -68,7 +68,7 @@ spec:
         image: xebec-example:1
         command: [/prometheus, --config.file=/config/prometheus.yml, --storage.tsdb.path=/data]
         ports: [{containerPort: 9090}]
-        readinessProbe: {httpGet: {port: 9090, path: /-/ready}, periodSeconds: 1}
+        readinessProbe: {httpGet: {port: 9090, path: /-/ready}, periodSeconds: 2, timeoutSeconds: 10}
         volumeMounts:
         - {name: prometheus, mountPath: /prometheus, readOnly: true}
         - {name: lib, mountPath: /lib, readOnly: true}

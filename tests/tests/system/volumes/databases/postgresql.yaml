@@ -37,7 +37,7 @@ spec:
         env:
         - {name: PATH, value: "$POSTGRESQL/bin:/bin"}
         - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
-        readinessProbe: {exec: {command: [pg_isready, -h, /tmp, -U, postgres]}, periodSeconds: 1}
+        readinessProbe: {exec: {command: [pg_isready, -h, /tmp, -U, postgres]}, periodSeconds: 3, timeoutSeconds: 10}
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: lib, mountPath: /lib, readOnly: true}
