@@ -10,6 +10,7 @@ use std::time::Duration;
 use control_plane::LivingMasters;
 use health::{Backoff, Check, Health};
 use raft_store::{Leadership, Store};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -121,7 +122,7 @@ impl CrashLoopBackoff {
         let outcome = if crashes == 0 {
             tokio::fs::remove_file(&self.file).await
         } else {
-            tokio::fs::write(&self.file, format!("{}{crashes}", self.boot_id)).await
+            write_for_owner(&self.file, &format!("{}{crashes}", self.boot_id)).await
         };
         if let Err(error) = outcome
             && error.kind() != std::io::ErrorKind::NotFound
@@ -129,6 +130,12 @@ impl CrashLoopBackoff {
             tracing::warn!(%error, file = %self.file.display(), "failed to record the count of crashes");
         }
     }
+}
+
+async fn write_for_owner(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut file = tokio::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path).await?;
+    file.write_all(text.as_bytes()).await?;
+    file.flush().await
 }
 
 #[cfg(test)]
