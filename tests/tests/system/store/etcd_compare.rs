@@ -32,8 +32,8 @@ const FLAGS: &[&str] = &[
     "--max-request-bytes=1572864",
     "--experimental-watch-progress-notify-interval=500ms",
 ];
-/// How long a case may take on a busy machine.
-const CASE_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long a case may take on a busy machine. The largest computes for about ten seconds, and may get only a fifth of a core.
+const CASE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The text that marks the last line in the recorded responses of a test case that did not run to completion.
 const ENDED: &str = "the case ended";
