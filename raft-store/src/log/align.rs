@@ -16,11 +16,10 @@ impl LogStorage {
             }
             state.purged = Some(applied);
         }
-        // A member that crashes just after it has installed a snapshot may still have the entries of a deposed leader.
-        let is_superseded = state.last.is_some_and(|last| last < applied && last.index >= applied.index);
         let kept = state.committed.max(state.purged);
         drop(state);
-        if is_superseded && kept.is_none_or(|kept| kept.index < applied.index) {
+        // A member that crashes just after it has installed a snapshot may still have the entries of a deposed leader.
+        if self.handle().contradicts(applied) && kept.is_none_or(|kept| kept.index < applied.index) {
             self.enqueue([Record::TruncatedAfter(kept)].into_iter(), None);
         }
     }
@@ -65,14 +64,22 @@ mod tests {
         applied
     }
 
-    fn superseded_entries(applied: LogId) -> Vec<Record> {
-        let entry = |index| Entry { log_id: log_id(applied.leader_id.term - 1, index), payload: Payload::Blank };
-        (0..applied.index + 5).map(entry).map(Record::Entry).collect()
+    fn entries_of(term: u64, end: u64) -> Vec<Record> {
+        let entry = |index| Entry { log_id: log_id(term, index), payload: Payload::Blank };
+        (0..end).map(entry).map(Record::Entry).collect()
     }
+
+    /// Logs of a deposed leader, whose term is before or after that of the state's last entry.
+    const SUPERSEDED: [fn(LogId) -> Vec<Record>; 3] = [
+        |applied| entries_of(applied.leader_id.term - 1, applied.index + 5),
+        |applied| entries_of(applied.leader_id.term + 1, applied.index + 5),
+        |applied| entries_of(applied.leader_id.term + 1, applied.index),
+    ];
 
     #[tokio::test]
     async fn reset_keeps_the_term_of_the_last_entry_apart_from_that_of_the_vote() {
-        for records in [|applied| vec![Record::Purged(applied)], superseded_entries] {
+        let purged: fn(LogId) -> Vec<Record> = |applied| vec![Record::Purged(applied)];
+        for records in SUPERSEDED.into_iter().chain([purged]) {
             let dir = tempfile::tempdir().unwrap();
             let applied = member_with_log(dir.path(), records).await;
             let new = NewCluster { cluster_id: 1, name: "new".into(), peer_urls: vec![], revision: 0, puts: vec![] };
@@ -98,9 +105,11 @@ mod tests {
 
     #[tokio::test]
     async fn member_whose_state_has_superseded_the_end_of_its_log_starts() {
-        let dir = tempfile::tempdir().unwrap();
-        member_with_log(dir.path(), superseded_entries).await;
-        assert_eq!(write(dir.path()).await, 3);
-        assert_eq!(write(dir.path()).await, 4);
+        for records in SUPERSEDED {
+            let dir = tempfile::tempdir().unwrap();
+            member_with_log(dir.path(), records).await;
+            assert_eq!(write(dir.path()).await, 3);
+            assert_eq!(write(dir.path()).await, 4);
+        }
     }
 }

@@ -59,6 +59,15 @@ impl LogHandle {
         Some(EntryMark { id: entry.log_id, origin: Some(origin) })
     }
 
+    /// Returns whether the end of the log cannot have been committed, given that `committed` was: the log has another entry at that index,
+    /// or it ends before that index in a later term.
+    pub fn contradicts(&self, committed: LogId) -> bool {
+        match self.mark(committed.index) {
+            Some(mark) => mark.id != committed,
+            None => self.last().is_some_and(|last| last.index < committed.index && last > committed),
+        }
+    }
+
     /// Waits until all that was appended is durable; false if the log was closed first.
     pub async fn sync(&self) -> bool {
         let (done, durable) = oneshot::channel();

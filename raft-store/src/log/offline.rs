@@ -117,8 +117,11 @@ impl Offline {
         Some(Damage::log(directory.path(), 0, reason))
     }
 
-    /// Visits the entries that directly follow `applied`, in order.
+    /// Visits the entries that directly follow `applied`, in order. A log that contradicts that entry has none.
     pub fn read_after(&self, applied: Option<LogId>, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+        if applied.is_some_and(|applied| self.log.contradicts(applied)) {
+            return Ok(());
+        }
         let mut reader = LogReader::new(self.log.clone());
         let mut next = applied.map_or(0, |id| id.index + 1);
         loop {

@@ -326,10 +326,6 @@ fn replay(engine: &Engine, log: &Offline) -> io::Result<(LogId, Membership)> {
     let (mut last, mut members) = (applied, stored.membership().clone());
     let mut writes = WriteSet::default();
     log.read_after(applied, &mut |entry| {
-        // An entry of an earlier term than the state's was never committed.
-        if Some(entry.log_id) < applied {
-            return Ok(());
-        }
         last = Some(entry.log_id);
         match entry.payload {
             Payload::Normal(proposal) => {
