@@ -38,7 +38,6 @@ pub fn command(server: &Path) -> String {
 /// Records in the master's directory `server` that its next start must join the cluster of the master at `url`, using `token`.
 pub fn request(server: &Path, url: &str, token: &JoinToken) -> Result<()> {
     staging::finish(server)?;
-    staging::check_movable(server, STORE)?;
     let request = serde_json::to_vec(&Request { url: url.to_owned(), token: token.to_string() })?;
     Ok(atomic_file::write_private(&server.join(FILE), request)?)
 }

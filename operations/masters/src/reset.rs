@@ -155,7 +155,6 @@ impl Restore {
 
     fn stage(server: &Path, token: Option<&Token>, unpack: impl FnOnce(&Path) -> Result<()>) -> Result<Self> {
         let staging = Staging::begin(server)?;
-        staging::check_movable(server, STORE)?;
         let store = staging.path().join(STORE);
         unpack(&store)?;
         let restored = StoppedMember::open(&store)?;

@@ -2,10 +2,12 @@
 //!
 //! The new entries are created in `server/staging/new`. Writing the plan file commits the change: before that nothing has changed, and
 //! after it every start and command first finishes the renames. This module must not know what the entries are.
+//!
+//! A directory on a disk of its own cannot be renamed. Its content is replaced instead, in the same way, through its `lost+found`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -18,16 +20,55 @@ const STAGING: &str = "staging";
 const NEW: &str = "staging/new";
 pub(crate) const PLAN: &str = "staging/plan.json";
 const REPLACED: &str = "replaced";
+const LOST_AND_FOUND: &str = "lost+found";
 
 #[derive(Serialize, Deserialize)]
 struct Plan {
     /// The directory that receives the old files and directories when the staged ones replace or remove them. The path is relative to
     /// `DATA_DIR/server`.
     aside: PathBuf,
-    /// The names of the files and directories in `DATA_DIR/server` that are replaced by new ones.
+    #[serde(flatten)]
+    entries: Entries,
+    /// The changes within directories that have a disk of their own, by their names in `DATA_DIR/server`.
+    #[serde(default)]
+    within: BTreeMap<String, Entries>,
+}
+
+/// The entries of one directory that change.
+#[derive(Serialize, Deserialize)]
+struct Entries {
+    /// The names of those that are replaced by new ones.
     replace: Vec<String>,
-    /// The names of the files and directories in `DATA_DIR/server` that are removed without being replaced by new ones.
+    /// The names of those that are removed without being replaced.
     remove: Vec<String>,
+}
+
+impl Entries {
+    /// Replaces the entries that `new` has, and removes the others of `remove`.
+    fn of(new: &Path, mut remove: Vec<String>) -> io::Result<Self> {
+        let replace = names_in(new)?;
+        remove.retain(|name| !replace.contains(name));
+        Ok(Self { replace, remove })
+    }
+
+    /// Returns the renames that are still to be done, in order, each as a source and a target. An entry that is no longer in `new` has
+    /// already been moved into `folder`.
+    fn renames(&self, folder: &Path, new: &Path, aside: &Path) -> Vec<(PathBuf, PathBuf)> {
+        let due = self.replace.iter().filter(|name| new.join(name).exists());
+        let old = due.clone().chain(&self.remove);
+        let old = old.filter(|name| folder.join(name).symlink_metadata().is_ok());
+        let out = old.map(|name| (folder.join(name), aside.join(name)));
+        out.chain(due.map(|name| (new.join(name), folder.join(name)))).collect()
+    }
+}
+
+fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.retain(|name| name != LOST_AND_FOUND);
+    Ok(names)
 }
 
 /// A staging directory in which the replacements for entries of `DATA_DIR/server` are created. The directory is deleted if this value is
@@ -58,27 +99,42 @@ impl Staging {
     }
 
     /// Moves the staged files and directories into `DATA_DIR/server`, and moves those named in `remove` out of it. Returns the directory
-    /// that keeps the replaced and removed ones, or `None` if there were none.
+    /// that keeps the replaced and removed ones, or `None` if there were none. That of a separate disk is preferred.
     pub fn commit(self, remove: &[&str]) -> Result<Option<PathBuf>> {
-        let aside = self.server.join(self.write_plan(remove)?.aside);
+        let plan = self.write_plan(remove)?;
         finish(&self.server)?;
-        Ok(aside.exists().then_some(aside))
+        let places = plan.within.keys().map(|name| lost_and_found(&self.server, name)).chain([self.server.clone()]);
+        Ok(places.map(|place| place.join(&plan.aside)).find(|aside| aside.exists()))
+    }
+
+    /// Moves the new content of the directory `name` to that directory's disk, and returns the changes that replace the old content.
+    fn stage_within(&self, name: &str) -> io::Result<Entries> {
+        let staged = self.path().join(name);
+        let new = lost_and_found(&self.server, name).join(STAGING);
+        if new.exists() {
+            fs::remove_dir_all(&new)?;
+        }
+        private_folder(&staged)?;
+        // A part of the copy must not keep the disk full.
+        copy(&staged, &new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+        fs::remove_dir_all(&staged)?;
+        new.ancestors().take(3).try_for_each(sync)?;
+        Entries::of(&new, names_in(&self.server.join(name))?)
     }
 
     fn write_plan(&self, remove: &[&str]) -> Result<Plan> {
-        let mut replace = Vec::new();
-        for entry in fs::read_dir(self.path())? {
-            replace.push(entry?.file_name().to_string_lossy().into_owned());
+        let mut entries = Entries::of(&self.path(), remove.iter().map(|name| (*name).to_owned()).collect())?;
+        let mut within = BTreeMap::new();
+        for names in [&mut entries.replace, &mut entries.remove] {
+            for name in names.extract_if(.., |name| has_own_disk(&self.server, name)) {
+                let changes = self.stage_within(&name);
+                let changes =
+                    changes.with_context(|| format!("cannot write to {}", self.server.join(&name).display()))?;
+                within.insert(name, changes);
+            }
         }
-        let remove = remove.iter().map(|name| (*name).to_owned());
-        let plan = Plan {
-            aside: unused_aside(&self.server),
-            remove: remove.filter(|name| !replace.contains(name)).collect(),
-            replace,
-        };
-        for name in plan.replace.iter().chain(&plan.remove) {
-            check_movable(&self.server, name)?;
-        }
+        let places: Vec<_> = within.keys().map(|name| lost_and_found(&self.server, name)).collect();
+        let plan = Plan { aside: unused_aside(&self.server, &places), entries, within };
         sync_folders(&self.server.join(STAGING))?;
         sync(&self.server)?;
         write_private(&self.server.join(PLAN), serde_json::to_vec(&plan)?)?;
@@ -95,20 +151,17 @@ impl Drop for Staging {
     }
 }
 
-/// Fails if the entry `name` in `server` is a directory on another disk, and so cannot be moved aside. A mount point cannot be renamed, and
-/// renaming a symlink would put the replacement directory on the wrong disk.
-pub fn check_movable(server: &Path, name: &str) -> Result<()> {
-    let path = server.join(name);
-    let Ok(entry) = fs::metadata(&path) else {
-        return Ok(());
-    };
-    ensure!(
-        !entry.is_dir() || entry.dev() == fs::metadata(server)?.dev(),
-        "{} is on another disk than {}, so it cannot be moved aside: unmount or unlink it first",
-        path.display(),
-        server.display()
-    );
-    Ok(())
+/// Returns whether the entry `name` in `server` is a directory on another mount. A mount point cannot be renamed, and renaming a symlink
+/// would put the new directory on the wrong disk.
+fn has_own_disk(server: &Path, name: &str) -> bool {
+    // Linux compares the mounts before it looks for the file. Device numbers would miss a bind mount.
+    const ABSENT: &str = ".absent";
+    let renamed = fs::rename(server.join(name).join(ABSENT), server.join(ABSENT));
+    renamed.is_err_and(|error| error.kind() == ErrorKind::CrossesDevices)
+}
+
+fn lost_and_found(server: &Path, name: &str) -> PathBuf {
+    server.join(name).join(LOST_AND_FOUND)
 }
 
 /// Moves the staged files into place as the committed plan file lists them, and resumes if an earlier attempt was interrupted. It does
@@ -119,31 +172,36 @@ pub fn finish(server: &Path) -> Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         read => serde_json::from_slice(&read?).with_context(|| format!("{} is damaged", path.display()))?,
     };
+    let staged_within: Vec<_> = plan.within.keys().map(|name| lost_and_found(server, name).join(STAGING)).collect();
+    for new in &staged_within {
+        ensure!(new.exists(), "a restore or rejoin is unfinished, and {} is missing: mount its disk", new.display());
+    }
     for (from, to) in renames(server, &plan) {
         rename(&from, &to).with_context(|| format!("cannot move {} to {}", from.display(), to.display()))?;
     }
     atomic_file::remove(&path)?;
     sync(&server.join(STAGING))?;
+    staged_within.iter().try_for_each(fs::remove_dir_all)?;
     Ok(fs::remove_dir_all(server.join(STAGING))?)
 }
 
-/// Returns the plan's renames that are still to be done, in order, each as a source and a target. A new entry that is no longer in the
-/// staging directory has already been moved into `server`, and so needs no rename.
+/// Returns the plan's renames that are still to be done, in order.
 fn renames(server: &Path, plan: &Plan) -> Vec<(PathBuf, PathBuf)> {
-    let (new, aside) = (server.join(NEW), server.join(&plan.aside));
-    let due = plan.replace.iter().filter(|name| new.join(name).exists());
-    let old = due.clone().chain(&plan.remove);
-    let old = old.filter(|name| server.join(name).symlink_metadata().is_ok());
-    let out = old.map(|name| (server.join(name), aside.join(name)));
-    out.chain(due.map(|name| (new.join(name), server.join(name)))).collect()
+    let mut renames = plan.entries.renames(server, &server.join(NEW), &server.join(&plan.aside));
+    for (name, entries) in &plan.within {
+        let place = lost_and_found(server, name);
+        renames.extend(entries.renames(&server.join(name), &place.join(STAGING), &place.join(&plan.aside).join(name)));
+    }
+    renames
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     let folder = to.with_file_name("");
     private_folder(&folder)?;
     fs::rename(from, to)?;
-    // The directory, `replaced` and `server` may all be new or changed.
-    folder.ancestors().take(3).try_for_each(sync)?;
+    // The directory and those above it, up to the one that holds `replaced`, may all be new or changed.
+    let depth = folder.ancestors().position(|above| above.ends_with(REPLACED)).map_or(3, |at| at + 2);
+    folder.ancestors().take(depth).try_for_each(sync)?;
     sync(&from.with_file_name(""))
 }
 
@@ -151,7 +209,7 @@ fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// directory that contains the copy.
 pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     let staging = Staging::begin(server)?;
-    let aside = server.join(unused_aside(server));
+    let aside = server.join(unused_aside(server, &[]));
     copy(&server.join(name), &staging.path().join(name))
         .and_then(|()| rename(&staging.path(), &aside))
         .with_context(|| format!("cannot keep a copy of {}", server.join(name).display()))?;
@@ -178,10 +236,11 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     sync(to)
 }
 
-fn unused_aside(server: &Path) -> PathBuf {
+/// Returns a relative path for old data that exists neither in `server` nor in the other `places`.
+fn unused_aside(server: &Path, places: &[PathBuf]) -> PathBuf {
     let time = Timestamp::now().strftime("%Y-%m-%dT%H%M%SZ").to_string();
     let (mut aside, mut number) = (Path::new(REPLACED).join(&time), 1);
-    while server.join(&aside).exists() {
+    while server.join(&aside).exists() || places.iter().any(|place| place.join(&aside).exists()) {
         number += 1;
         aside.set_file_name(format!("{time}-{number}"));
     }
@@ -236,6 +295,38 @@ mod tests {
             assert_eq!(read(server), ["new", "new", "", "old"], "{cut}");
             assert_eq!(read(&server.join(plan.aside)), ["old", "", "old", ""]);
             assert!(!server.join(STAGING).exists());
+        }
+    }
+
+    #[test]
+    fn directory_on_its_own_disk_is_replaced_or_emptied_there_even_after_an_interruption() {
+        for cut in 0..=3 {
+            let directory = tempfile::tempdir().unwrap();
+            let disk = tempfile::tempdir_in("/dev/shm").unwrap();
+            let server = directory.path();
+            let mount = || std::os::unix::fs::symlink(disk.path(), server.join("store")).unwrap();
+            mount();
+            for name in ["data", "other"] {
+                write_private(&disk.path().join(name), "old").unwrap();
+            }
+            let staging = Staging::begin(server).unwrap();
+            write_private(&staging.path().join("store/data"), "new").unwrap();
+            let plan = staging.write_plan(&[]).unwrap();
+            for (from, to) in &renames(server, &plan)[..cut] {
+                rename(from, to).unwrap();
+            }
+            drop(staging);
+            fs::remove_file(server.join("store")).unwrap();
+            assert!(finish(server).unwrap_err().to_string().ends_with("mount its disk"));
+            mount();
+            finish(server).unwrap();
+            assert_eq!(names_in(disk.path()).unwrap(), ["data"]);
+
+            let second = Staging::begin(server).unwrap().commit(&["store"]).unwrap().unwrap();
+            assert!(names_in(disk.path()).unwrap().is_empty());
+            assert_eq!(fs::read_to_string(second.join("store/data")).unwrap(), "new");
+            let first = disk.path().join(LOST_AND_FOUND).join(plan.aside);
+            assert_eq!(fs::read_to_string(first.join("store/data")).unwrap(), "old");
         }
     }
 }
