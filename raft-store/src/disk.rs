@@ -18,11 +18,10 @@ use tokio::time::Instant;
 
 use crate::data_dir::DataDir;
 use crate::limits;
-pub use reserve::Amount;
 use reserve::Reserve;
+pub use reserve::{Amount, reserved_files};
 
-/// The disk space that a member needs to start. It covers the files that the state database writes when it opens, and the files of the
-/// program that embeds the store.
+/// The disk space for those files of a start that cannot be made out of reserved files.
 const FOR_START: Amount = Amount::new(4 << 20, 32);
 /// The disk space that is needed to create a small log segment.
 pub const FOR_LOG: Amount = Amount::new(2 << 20, 4);
@@ -113,9 +112,18 @@ impl DiskState {
     }
 }
 
-/// If the disk is full, releases enough of the reserved disk space of the store in `data_dir` for the store to start.
-/// [`crate::Store::open`] does this itself. This function is for a program that writes its own files before it opens the store.
+/// If the disk is full, releases some of the reserved disk space of the store in `data_dir`, for a program that writes its own files before
+/// it opens the store.
 pub fn release_reserve_for_start(data_dir: &Path) {
+    if let Some(reserve) = Reserve::find(data_dir) {
+        // Many starts must not give the whole reserve to a program that is filling the disk.
+        reserve.release_if_needed(FOR_START, RESERVED_FOR_STORE);
+        reserve.release_if_needed(FOR_OTHERS, Amount::NONE);
+    }
+}
+
+/// If the disk is full, releases reserved space for a start for which the reserved files are not enough.
+pub fn release_last_reserve(data_dir: &Path) {
     if let Some(reserve) = Reserve::find(data_dir) {
         reserve.release_if_needed(FOR_START, Amount::NONE);
     }

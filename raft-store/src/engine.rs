@@ -10,6 +10,7 @@ mod blobs;
 mod files;
 #[cfg(test)]
 mod full_disk_test;
+mod merges;
 mod references;
 
 use std::fs::File;
@@ -20,8 +21,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, FlushOptions, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, FlushOptions, Options,
+    ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
 };
 use self_cell::self_cell;
 
@@ -31,6 +32,7 @@ use crate::mvcc::engine::{EngineError, Family, Read, Step, Visit, WriteSet};
 use crate::planted::{Bug, planted};
 pub use files::copy_database;
 use files::{failed, has_rows};
+pub use merges::Merges;
 
 /// The open RocksDB database that holds the store's state.
 pub struct Engine {
@@ -39,6 +41,8 @@ pub struct Engine {
     block_cache: Option<Cache>,
     block_cache_bytes: usize,
     merges: Merges,
+    /// Whether merges are on, and no table is known to be damaged.
+    may_merge: AtomicBool,
     /// A lock that is held during the garbage collection of blob files. Only one collection may run at a time, because it changes a RocksDB
     /// option.
     collecting: Mutex<()>,
@@ -46,13 +50,6 @@ pub struct Engine {
     damage: OnceLock<Damage>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
-}
-
-/// Whether RocksDB merges its files. A merge that meets a bad block makes it reject all later writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merges {
-    On,
-    Off,
 }
 
 /// Where the database is stored.
@@ -89,14 +86,23 @@ impl Engine {
     /// Opens the database in `path` for writing. This deletes every file that the RocksDB manifest does not name. A missing database is
     /// created only if `path` has no files that contain rows.
     pub fn open(path: &Path, block_cache_bytes: usize) -> Result<Self, EngineError> {
-        Self::open_with(path, block_cache_bytes, Merges::On)
+        Self::open_with(path, block_cache_bytes, Merges::On, None)
     }
 
-    /// Opens the database like [`Self::open`], with merges of its files turned on or off.
-    pub fn open_with(path: &Path, block_cache_bytes: usize, merges: Merges) -> Result<Self, EngineError> {
+    /// Opens the database like [`Self::open`], with merges of its files turned on or off. Opening needs no free disk space as long as the
+    /// directory `reserved_files` has files.
+    pub fn open_with(
+        path: &Path,
+        block_cache_bytes: usize,
+        merges: Merges,
+        reserved_files: Option<&Path>,
+    ) -> Result<Self, EngineError> {
         // Btrfs never frees what RocksDB preallocates, and on a nearly full disk it takes what other files need.
         let options = Options::default().get_options_from_string("allow_fallocate=false");
         let mut options = options.map_err(failed)?;
+        if let Some(directory) = reserved_files {
+            options.set_env(&files::env_with_reserved_files(directory));
+        }
         let may_create = !has_rows(path)? || planted(Bug::WriteUnverified);
         options.create_if_missing(may_create);
         options.create_missing_column_families(may_create);
@@ -129,6 +135,7 @@ impl Engine {
             block_cache: Some(cache),
             block_cache_bytes,
             merges,
+            may_merge: AtomicBool::new(merges == Merges::On),
             collecting: Mutex::default(),
             directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false), lock: None },
         };
@@ -159,6 +166,7 @@ impl Engine {
             block_cache: None,
             block_cache_bytes: 0,
             merges: Merges::Off,
+            may_merge: AtomicBool::new(false),
             collecting: Mutex::default(),
             damage: OnceLock::new(),
             directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false), lock: None },
@@ -184,16 +192,13 @@ impl Engine {
     pub fn note(&self, error: EngineError) -> EngineError {
         if let Some(damage) = error.damage() {
             self.damage.get_or_init(|| damage);
+            self.stop_merges_after(&error);
         }
         error
     }
 
     fn failed(&self, error: rocksdb::Error) -> EngineError {
         self.note(failed(error))
-    }
-
-    pub fn merges(&self) -> Merges {
-        self.merges
     }
 
     /// Returns the size in bytes of the block cache that the database was opened with.
@@ -266,37 +271,6 @@ impl Engine {
         self.db.cancel_all_background_work(true);
     }
 
-    /// Compacts the database to reclaim the space of deleted rows.
-    pub fn compact(&self) {
-        for family in Family::ALL {
-            self.merge(family, BottommostLevelCompaction::IfHaveCompactionFilter);
-        }
-    }
-
-    /// Rewrites every database file that may still contain a deleted value.
-    pub fn defragment(&self) -> Result<(), EngineError> {
-        if self.merges == Merges::Off {
-            return Err(EngineError::Unreadable("the files of a damaged database are not rewritten".to_owned()));
-        }
-        self.flush()?;
-        for family in Family::ALL {
-            self.merge(family, BottommostLevelCompaction::ForceOptimized);
-        }
-        self.collect_blobs(|blobs| blobs.garbage > 0)?;
-        // A merge returns no error. If an I/O error or a shutdown has ended it, the next flush fails.
-        self.flush()
-    }
-
-    /// Compacts all RocksDB table files of a column family into its bottommost level.
-    fn merge(&self, family: Family, last_level: BottommostLevelCompaction) {
-        if self.merges == Merges::Off {
-            return;
-        }
-        let mut options = CompactOptions::default();
-        options.set_bottommost_level_compaction(last_level);
-        self.db.compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
-    }
-
     /// Returns the sum of a numeric RocksDB property over `families`.
     fn property(&self, families: &[Family], name: &str) -> u64 {
         let of = |family: &Family| self.db.property_int_value_cf(self.family(*family), name);
@@ -314,8 +288,8 @@ impl Engine {
         2 * self.size().0
     }
 
-    /// Returns the number of bytes on disk, and an estimate of how many of them are live data. The estimate counts each value once, as
-    /// etcd's quota does, although the column family `current` holds copies of values that are also in the history.
+    /// Returns the number of bytes on disk, and an estimate of how many of them are live data. The estimate counts each value once,
+    /// although the column family `current` holds copies of values that are also in the history.
     pub fn size(&self) -> (u64, u64) {
         let sum = |families: &[Family], name: &str| self.property(families, name);
         let (memory, files, live) =

@@ -223,6 +223,8 @@ pub const DISK_RESERVE_INODES: u64 = 256;
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 /// The number of inodes that are held in reserve for a full disk.
 pub const BALLAST_INODES: u64 = 192;
+/// The disk space of each reserved inode. It holds RocksDB's options of 40 KB, or a manifest of several hundred files.
+pub const RESERVED_FILE_BYTES: u64 = 64 * 1024;
 /// How long a member's report about its free disk space stays valid after it arrives. A member that acknowledges such a report is assumed
 /// to have enough space for the same time, unless it has reported otherwise.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);

@@ -23,6 +23,7 @@ pub mod record;
 pub mod reference;
 pub mod rows;
 pub mod txn;
+pub mod usage;
 pub mod validate;
 
 use crate::Error;

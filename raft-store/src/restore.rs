@@ -19,9 +19,9 @@ use crate::config::OpenError;
 use crate::data_dir::DataDir;
 use crate::engine::Engine;
 use crate::log::LogStorage;
-use crate::mvcc::alarm;
 use crate::mvcc::apply::Mvcc;
 use crate::mvcc::engine::{EngineError, WriteSet};
+use crate::mvcc::{alarm, usage};
 use crate::raft::{LogId, MemberInfo, Membership, StoredMembership, list_members, log_id, save_applied};
 use crate::snapshot::{self, SnapshotError};
 use crate::{SnapshotStatus, limits};
@@ -275,6 +275,8 @@ fn adopt_members(
     save_applied(writes, applied, &StoredMembership::new(Some(applied), membership));
     // They are of members that are no more.
     alarm::clear(engine, writes)?;
+    // The new cluster may have a smaller quota, and then needs an allowance.
+    usage::clear(writes);
     engine.commit(writes)?;
     engine.flush()
 }

@@ -27,7 +27,7 @@ mod long_range;
 mod members;
 mod open;
 pub(crate) mod proposals;
-mod quota;
+pub(crate) mod quota;
 pub(crate) mod read_index;
 mod response_budget;
 mod startup;
@@ -399,7 +399,8 @@ impl Store {
         let leadership = *self.inner.leadership.borrow();
         let membership = metrics.membership_config.membership();
         let identity = self.inner.data_dir.identity;
-        let (db_size, db_size_in_use) = view.snapshot.engine().size();
+        let db_size_in_use = self.used_bytes();
+        let db_size = view.snapshot.engine().size().0.max(db_size_in_use);
         Status {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,

@@ -457,9 +457,9 @@ pub struct Status {
     pub raft_applied_index: u64,
     pub revision: i64,
     pub compacted_revision: i64,
-    /// The size in bytes of the state database in the data directory.
+    /// The size in bytes of the state database's files, but at least `db_size_in_use`, as etcd's tools assume.
     pub db_size: u64,
-    /// An estimate of the bytes of live data in the state.
+    /// The uncompressed bytes of all stored versions of keys, and of leases. The quota counts these.
     pub db_size_in_use: u64,
     pub members: Vec<Member>,
 }

@@ -294,7 +294,7 @@ async fn start(
     let front = etcd_front(args, resolved, &store, tls, lifetime).await?;
     let (name, health) = (&resolved.node_name, &resolved.health);
     monitor_disk(&store, args, health, lifetime);
-    let versions = catch_up(args, resolved, &store, server, &pki).await?;
+    let versions = catch_up(resolved, &store, server, &pki).await?;
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
     let features = record.settings.features();
@@ -376,7 +376,6 @@ async fn etcd_front(
     let mut options = Options::default();
     // They would lock out Xebec's own commands, and prevent a rollback.
     options.auth.allows_users = false;
-    options.quota_bytes = args.quota.bytes().cast_signed();
     let front = Front::new(store.clone(), options, lifetime.shutdown.clone());
     if args.store_client_port != 0 {
         serve_store(args, resolved, front.clone(), tls, lifetime).await?;
@@ -434,8 +433,7 @@ fn keep_certificates(pki: Pki, health: Health, lifetime: &Lifetime) {
 
 fn monitor_disk(store: &Store, args: &ServerArgs, health: &Health, lifetime: &Lifetime) {
     let stop = lifetime.shutdown.clone();
-    let monitor =
-        masters::monitor_disk(store.clone(), args.data_dir.join("server"), args.quota.bytes(), health.clone(), stop);
+    let monitor = masters::monitor_disk(store.clone(), args.data_dir.join("server"), health.clone(), stop);
     lifetime.tasks.spawn(monitor);
 }
 
@@ -473,16 +471,10 @@ fn keep_heartbeat(store: Store, resolved: &ResolvedConfig, api: SocketAddr, stop
 
 /// Waits until the store has a quorum, and reloads the cluster's CA and keys if they were rotated while this master was down. Returns the
 /// masters' software versions.
-async fn catch_up(
-    args: &ServerArgs,
-    resolved: &ResolvedConfig,
-    store: &Store,
-    server: &Path,
-    pki: &Pki,
-) -> Result<masters::Versions> {
+async fn catch_up(resolved: &ResolvedConfig, store: &Store, server: &Path, pki: &Pki) -> Result<masters::Versions> {
     let (name, health) = (&resolved.node_name, &resolved.health);
     masters::quorum::wait(store, health).await;
-    masters::clear_obsolete_alarms(store, args.quota.bytes()).await;
+    masters::clear_obsolete_alarms(store).await;
     let versions = masters::Versions::negotiate(store, name, health).await?;
     if masters::adopt(store, server).await? {
         tracing::info!("the cluster's CA or keys were rotated while this master was down: loading them");

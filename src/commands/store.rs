@@ -156,7 +156,6 @@ fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
             "watch-progress-notify-interval",
             &args.watch_progress_notify_interval,
         )?,
-        quota_bytes: i64::try_from(config.quota_backend_bytes).unwrap_or(i64::MAX),
         auth: args.auth.options(args.client_cert_auth)?,
         ..Options::default()
     };

@@ -50,6 +50,8 @@ pub struct Own {
     pub revision: i64,
     pub raft_term: u64,
     pub db_size_bytes: u64,
+    /// The quota in effect, if it is above `--quota-backend-bytes`.
+    pub quota_allowance_bytes: Option<u64>,
     /// The digests of the settings that all masters must share, keyed by flag name.
     pub settings: Option<BTreeMap<String, String>>,
     pub snapshots: Option<masters::backups::Report>,

@@ -33,31 +33,30 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
 /// Returns whether the store is far enough below its quota for the NOSPACE alarm to be cleared. A quota of 0 means no quota.
 ///
 /// The free part of the quota must be at least a tenth, and must hold a large object, or the next few writes would raise the alarm again.
-/// The requirement is capped at a fifth of the quota. A larger share might never become free, because a compaction merges all of the
-/// store's files only while more than four fifths of the quota are used.
+/// Of a small quota, a fifth is enough.
 fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
     quota_bytes == 0 || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
 }
 
 /// Periodically clears the store's obsolete alarms, until the future is dropped.
-pub(crate) async fn keep_clearing(store: &Store, quota_bytes: u64) {
+pub(crate) async fn keep_clearing(store: &Store) {
     loop {
         let revision = store.revision();
         sleep(PERIOD).await;
         // Deleted objects count until their history is compacted.
         if store.is_out_of_space()
             && revision > store.compacted_revision()
-            && !has_space(store.status().db_size_in_use, quota_bytes)
+            && !has_space(store.status().db_size_in_use, store.quota_bytes())
             && let Err(error) = store.compact(revision, true).await
         {
             tracing::debug!(%error, "failed to compact the store; retrying");
         }
-        clear_obsolete(store, quota_bytes).await;
+        clear_obsolete(store).await;
     }
 }
 
 /// Makes one pass over the store's alarms, and clears those whose cause is gone. A starting master runs it before its first write.
-pub async fn clear_obsolete(store: &Store, quota_bytes: u64) {
+pub async fn clear_obsolete(store: &Store) {
     for Alarm { member_id, kind } in store.known_alarms() {
         let status = store.status();
         let owner = match status.members.iter().find(|member| member.id == member_id) {
@@ -66,7 +65,7 @@ pub async fn clear_obsolete(store: &Store, quota_bytes: u64) {
             Some(member) if crate::member::runs(member).await => Owner::Responding,
             Some(_) => Owner::Down,
         };
-        let has_space = has_space(status.db_size_in_use, quota_bytes) && !store.disk_status().is_low;
+        let has_space = has_space(status.db_size_in_use, store.quota_bytes()) && !store.disk_status().is_low;
         if is_obsolete(kind, owner, has_space) {
             match store.alarm_deactivate(member_id, kind).await {
                 Ok(_) => {

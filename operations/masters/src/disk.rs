@@ -25,12 +25,12 @@ const FIX_DAMAGE: &str = "this master repairs itself once the other voters have 
 const FIX_CORRUPT: &str = "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
 
 /// Reports the state of the disk and the store's alarms to `health` until `stop` is cancelled.
-pub async fn monitor(store: Store, server: PathBuf, quota_bytes: u64, health: Health, stop: CancellationToken) {
+pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: CancellationToken) {
     let check = health.check("disk", "check the disk of the data directory");
     let work = || async {
         tokio::join!(
             report(&store, &server, &check),
-            crate::alarms::keep_clearing(&store, quota_bytes),
+            crate::alarms::keep_clearing(&store),
             crate::peers::keep_recording(&store, &server),
             crate::unstarted::keep_removing(&store),
             share_reserve(&store)

@@ -127,6 +127,7 @@ impl Masters {
                 "raftTerm": own.raft_term,
                 "raftAppliedIndex": own.raft_applied_index,
                 "dbSizeBytes": own.db_size,
+                "quotaAllowanceBytes": self.store.quota_allowance(),
                 "redundancy": Redundancy::of(&self.store),
                 "settings": (self.fingerprints)(),
                 "snapshots": self.snapshots.as_ref().map(|report| report.borrow().current()),

@@ -19,8 +19,6 @@ const IN_FLIGHT_BYTES: u64 = 48 << 20;
 pub struct JournalHost {
     pub store: Store,
     pub versions: Versions,
-    /// The store's size quota in bytes, or 0 for no quota.
-    pub quota: u64,
 }
 
 impl Master for JournalHost {
@@ -36,7 +34,7 @@ impl Master for JournalHost {
         if self.store.is_out_of_space() {
             return Space::Critical;
         }
-        space(self.store.status().db_size_in_use, self.quota, self.store.disk_status().free_bytes)
+        space(self.store.status().db_size_in_use, self.store.quota_bytes(), self.store.disk_status().free_bytes)
     }
 
     fn is_leader(&self) -> bool {

@@ -77,7 +77,7 @@ impl Dispatch {
             Err(unknown) => return refuse(Status::unimplemented(unknown.to_string())),
         };
         let metrics = self.front.metrics.clone();
-        metrics.started(method);
+        metrics.started(method, request.headers());
         if self.front.store.is_learner() && !methods::is_for_learners(method) {
             let rejection = not_for_learners();
             metrics.handled(method, rejection.code() as usize);

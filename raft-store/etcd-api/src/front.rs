@@ -37,8 +37,6 @@ pub struct Options {
     pub election_timeout: Duration,
     /// Interval between progress notifications to idle watchers (`--watch-progress-notify-interval`).
     pub watch_progress_notify_interval: Duration,
-    /// The quota that `Status` reports, bytes (`--quota-backend-bytes`).
-    pub quota_bytes: i64,
     pub auth: AuthOptions,
 }
 
@@ -51,7 +49,6 @@ impl Default for Options {
             max_watchers: limits::MAX_WATCHERS,
             election_timeout: raft_store::limits::ELECTION_TIMEOUT,
             watch_progress_notify_interval: Duration::from_secs(600),
-            quota_bytes: 2 * 1024 * 1024 * 1024,
             auth: AuthOptions::default(),
         }
     }

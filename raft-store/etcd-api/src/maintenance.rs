@@ -86,7 +86,7 @@ impl Maintenance for Front {
             db_size_in_use: size(status.db_size_in_use),
             is_learner: status.is_learner,
             storage_version: CLUSTER_VERSION.to_owned(),
-            db_size_quota: self.options.quota_bytes,
+            db_size_quota: size(self.store.quota_bytes()),
             downgrade_info: Some(pb::DowngradeInfo::default()),
         }))
     }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use http::HeaderMap;
 use raft_store::Store;
 
-use crate::methods::METHODS;
+use crate::methods::{Kind, METHODS};
 
 /// gRPC's status codes, by number, as metrics name them.
 pub(crate) const CODES: [&str; 17] = [
@@ -28,6 +29,10 @@ pub(crate) const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// The values of the label `client_api_version`. Any other version counts as the first, so that clients cannot add series.
+const CLIENT_VERSIONS: [&str; 7] = ["unknown", "3.2", "3.3", "3.4", "3.5", "3.6", "3.7"];
+const CALL_TYPES: [&str; 2] = ["unary", "stream"];
+
 /// The API's counters of calls, bytes and health checks. Clones share the values.
 #[derive(Clone)]
 pub(crate) struct Metrics(Arc<Counters>);
@@ -36,6 +41,7 @@ struct Counters {
     started: Vec<AtomicU64>,
     /// The number of finished calls, indexed by method and then by status code.
     handled: Vec<[AtomicU64; CODES.len()]>,
+    by_client: [[AtomicU64; CALL_TYPES.len()]; CLIENT_VERSIONS.len()],
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     healthy: AtomicU64,
@@ -67,6 +73,7 @@ impl Metrics {
         let metrics = Self(Arc::new(Counters {
             started: METHODS.iter().map(|_| AtomicU64::new(0)).collect(),
             handled: METHODS.iter().map(|_| Default::default()).collect(),
+            by_client: Default::default(),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             healthy: AtomicU64::new(0),
@@ -101,7 +108,11 @@ impl Metrics {
         });
     }
 
-    pub fn started(&self, method: usize) {
+    pub fn started(&self, method: usize, headers: &HeaderMap) {
+        let version = headers.get("client-api-version");
+        let version = version.and_then(|sent| CLIENT_VERSIONS.iter().position(|known| sent == *known));
+        let is_stream = METHODS[method].kind != Kind::Unary;
+        add(&self.0.by_client[version.unwrap_or(0)][usize::from(is_stream)], 1);
         add(&self.0.started[method], 1);
     }
 
@@ -166,6 +177,13 @@ impl Metrics {
     /// Returns the index of each gRPC method, with the number of its calls that have started.
     pub fn calls_started(&self) -> impl Iterator<Item = (usize, u64)> {
         self.0.started.iter().map(get).enumerate()
+    }
+
+    /// Returns each version of clients and type of call, with the number of such calls that have started.
+    pub fn calls_by_client(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+        CLIENT_VERSIONS.into_iter().zip(&self.0.by_client).flat_map(|(version, counts)| {
+            CALL_TYPES.into_iter().zip(counts).map(move |(kind, count)| (version, kind, get(count)))
+        })
     }
 
     /// Returns the method index, the gRPC status code and the number of finished calls, for each combination of method and status code that

@@ -50,9 +50,9 @@ fn raft(page: &mut Page, front: &Front) {
         ("etcd_server_proposals_applied_total", "Index of the last log entry applied here", status.raft_applied_index),
         ("etcd_debugging_auth_revision", "Revision of the users and roles", front.auth_revision()),
         ("etcd_server_proposals_pending", "Pending proposals of this member", front.store.proposals_pending() as u64),
-        ("etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk", status.db_size),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of live data on disk, estimated", status.db_size_in_use),
-        ("etcd_server_quota_backend_bytes", "Backend quota in bytes", front.options.quota_bytes.unsigned_abs()),
+        ("etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk, but at least those in use", status.db_size),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Uncompressed bytes of keys and values", status.db_size_in_use),
+        ("etcd_server_quota_backend_bytes", "Backend quota in bytes", front.store.quota_bytes()),
         ("etcd_debugging_mvcc_watch_stream_total", "Watch streams that are open", front.metrics.watch_streams()),
     ] {
         page.single(name, Kind::Gauge, help, &[], value as f64);
@@ -76,6 +76,11 @@ fn identity(page: &mut Page, front: &Front) {
 fn calls(page: &mut Page, front: &Front) {
     for (name, help, value) in front.metrics.counters() {
         page.single(name, Kind::Counter, help, &[], value as f64);
+    }
+    let name = "etcd_server_client_requests_total";
+    page.family(name, Kind::Counter, "RPCs started, by the client's API version");
+    for (version, kind, count) in front.metrics.calls_by_client() {
+        page.series(name, &[("client_api_version", version), ("type", kind)], count as f64, None);
     }
     let labels = |method: usize| {
         let method = &METHODS[method];

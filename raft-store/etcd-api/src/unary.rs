@@ -109,7 +109,7 @@ pub(crate) async fn respond(
     let credentials = Credentials::of_grpc(request.headers(), name);
     let own = credentials.map(|credentials| service.front.for_caller(Some(credentials)));
     let front = own.as_ref().unwrap_or(&service.front);
-    front.metrics.started(method.number);
+    front.metrics.started(method.number, request.headers());
     let mut counted = Call::new(method.number, front.metrics.clone());
     let (head, mut body) = request.into_parts();
     let leaderless = requires_leader(&head.headers) && front.store.leader().leader.is_none();

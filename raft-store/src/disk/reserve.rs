@@ -1,18 +1,27 @@
 //! The disk reserve: bytes and inodes that the store occupies while the disk has room, and releases when the disk is full. It consists of a
 //! ballast file and a directory of empty files. That directory is inside the log's directory, because version 0.2 rejects unknown entries
 //! next to the log's directory.
+//!
+//! Space that is released belongs to whoever takes it first. So the empty files have blocks too, and the state database turns them into
+//! the files that it needs for a start.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use file_util::disk_space::DiskSpace;
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, fallocate};
 
 use crate::data_dir::{BALLAST, DataDir};
 use crate::log::preallocate;
 use crate::{limits, threads};
 
-const INODES: &str = "reserved-inodes";
+/// Returns the directory of the reserve's empty files, for the log in `log`.
+pub fn reserved_files(log: &Path) -> PathBuf {
+    log.join("reserved-inodes")
+}
 
 /// An amount of file system space, in bytes and inodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +60,18 @@ pub struct Reserve {
     ballast: PathBuf,
     /// The directory of empty files that reserve inodes. They are numbered from 1 without gaps.
     inodes: PathBuf,
+    /// Whether all of those files are known to have blocks. Those of a copy, or of version 0.5, have none.
+    have_blocks: AtomicBool,
 }
 
 impl Reserve {
     pub fn new(data_dir: &Path, log: &Path) -> Self {
-        Self { data_dir: data_dir.to_owned(), ballast: data_dir.join(BALLAST), inodes: log.join(INODES) }
+        Self {
+            data_dir: data_dir.to_owned(),
+            ballast: data_dir.join(BALLAST),
+            inodes: reserved_files(log),
+            have_blocks: AtomicBool::new(false),
+        }
     }
 
     /// Returns the reserved disk space of the member whose data directory is `data_dir`, if there is such a member.
@@ -69,8 +85,8 @@ impl Reserve {
         if threads::simulated() {
             return;
         }
-        let filled = self.add_bytes(spare.bytes);
-        if let Err(error) = filled.and_then(|()| self.add_inodes(spare.inodes)) {
+        let filled = self.add_files(spare).and_then(|used| self.add_bytes(spare.bytes - used));
+        if let Err(error) = filled {
             tracing::warn!(%error, "failed to reserve disk space");
         }
     }
@@ -127,14 +143,26 @@ impl Reserve {
         preallocate(&options.open(&self.ballast)?, wanted)
     }
 
-    fn add_inodes(&self, spare: u64) -> io::Result<()> {
-        if spare == 0 || self.inode(limits::BALLAST_INODES).exists() {
-            return Ok(());
+    /// Creates the missing files and allocates their blocks, as far as `spare` allows. Returns the bytes that it has used at most.
+    fn add_files(&self, spare: Amount) -> io::Result<u64> {
+        let have_blocks = self.have_blocks.load(Ordering::Relaxed);
+        let affordable = spare.inodes.min(spare.bytes / limits::RESERVED_FILE_BYTES);
+        if affordable == 0 || (have_blocks && self.inode(limits::BALLAST_INODES).exists()) {
+            return Ok(0);
         }
         fs::create_dir_all(&self.inodes)?;
         let held = self.inodes();
-        let wanted = held.saturating_add(spare).min(limits::BALLAST_INODES);
-        (held + 1..=wanted).try_for_each(|number| File::create(self.inode(number)).map(drop))
+        let complete = if have_blocks { held } else { 0 };
+        let wanted = (complete + affordable).min(limits::BALLAST_INODES);
+        for number in complete + 1..=wanted {
+            let file = File::options().create(true).append(true).open(self.inode(number))?;
+            match fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, limits::RESERVED_FILE_BYTES.cast_signed()) {
+                Ok(()) | Err(Errno::EOPNOTSUPP) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        self.have_blocks.store(wanted >= held, Ordering::Relaxed);
+        Ok((wanted - complete) * limits::RESERVED_FILE_BYTES)
     }
 
     fn bytes(&self) -> u64 {
@@ -161,7 +189,7 @@ mod tests {
         let reserve = Reserve::new(dir.path(), &dir.path().join("log"));
         let held = || Amount::new(reserve.bytes(), reserve.inodes());
         let all = Amount::new(u64::MAX, u64::MAX);
-        reserve.fill(Amount::new(4096, 3));
+        reserve.fill(Amount::new(4096 + 3 * limits::RESERVED_FILE_BYTES, 3));
         assert_eq!(held(), Amount::new(4096, 3));
         reserve.fill(all);
         let whole = Amount::new(limits::BALLAST_BYTES, limits::BALLAST_INODES);

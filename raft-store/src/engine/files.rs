@@ -1,11 +1,11 @@
-//! The database's files: classifying RocksDB's errors about them, checking whether they hold data, and copying them without opening the
-//! database.
+//! The database's files: classifying RocksDB's errors about them, checking whether they hold data, creating them on a full disk, and
+//! copying them without opening the database.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rocksdb::ErrorKind;
+use rocksdb::{Env, ErrorKind};
 
 use crate::damage::BAD_BLOCK_ERRORS;
 use crate::disk::DISK_FULL_ERRORS;
@@ -46,6 +46,14 @@ fn holds_rows(file: &Path) -> bool {
 pub(super) fn has_rows(path: &Path) -> Result<bool, EngineError> {
     let files = list(path).map_err(EngineError::from)?;
     Ok(files.iter().any(|file| holds_rows(file)))
+}
+
+/// Returns an environment in which RocksDB makes its small files out of the reserved files in `directory`.
+#[expect(unsafe_code, reason = "the crate rocksdb takes an environment only as a pointer")]
+pub(super) fn env_with_reserved_files(directory: &Path) -> Env {
+    let path = directory.as_os_str().as_encoded_bytes();
+    // SAFETY: the function copies the path, and returns a new environment, of which `Env` becomes the only owner.
+    unsafe { Env::from_raw(librocksdb_sys::xebec_env_with_reserved_files(path.as_ptr(), path.len())) }
 }
 
 /// Makes a durable copy of the closed database `from` in the directory `to`, which must not exist yet. Table and blob files are hard-linked

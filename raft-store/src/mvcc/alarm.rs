@@ -12,6 +12,8 @@ use crate::command::Command;
 use crate::{Alarm, AlarmKind, Error, RequestOp, TxnRequest};
 
 const PREFIX: &[u8] = b"alarm/";
+/// The bytes that a lease counts against the quota.
+pub const LEASE_OVERHEAD: usize = 64;
 
 /// The active alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,7 +91,6 @@ impl Alarms {
 /// Returns the bytes that a command may add to the state, by etcd's estimate, or `None` if the command needs no space.
 pub fn cost(command: &Command) -> Option<u64> {
     const KEY_OVERHEAD: usize = 256;
-    const LEASE_OVERHEAD: usize = 64;
     fn branch(ops: &[RequestOp]) -> usize {
         let cost = |op: &RequestOp| match op {
             RequestOp::Put(put) => KEY_OVERHEAD + put.key.len() + put.value.len(),

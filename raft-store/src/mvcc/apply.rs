@@ -55,7 +55,7 @@ pub enum LeaseEffect {
     Revoked { id: i64 },
 }
 
-const REVISION: &[u8] = b"revision";
+pub(super) const REVISION: &[u8] = b"revision";
 const COMPACTED: &[u8] = b"compacted";
 
 impl Mvcc {

@@ -13,7 +13,7 @@ use super::record::Change;
 use crate::codec::{DecodeError, Reader, put_i64, put_u64};
 use bytes::Bytes;
 
-const CLEANED: &[u8] = b"cleaned";
+pub(super) const CLEANED: &[u8] = b"cleaned";
 
 /// The progress of the cleanup that deletes the old versions of keys from disk after a compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -31,12 +31,14 @@ use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::auth::AuthRows;
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::{Rows, WithRows};
+use crate::mvcc::usage;
 use crate::planted::{Bug, planted};
 use crate::repair::Repairs;
 use crate::snapshot::{Received, Source};
 use crate::store::auth::Tokens;
 use crate::store::lessor::Lessor;
 use crate::store::proposals::Proposals;
+use crate::store::quota::Quota;
 use crate::watch::Hub;
 use crate::{Error, limits};
 
@@ -63,6 +65,7 @@ pub struct Outputs {
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
     pub tokens: Arc<Tokens>,
+    pub quota: Arc<Quota>,
     /// The member's disk, which is notified when a write finds it full.
     pub disk: Arc<Disk>,
     /// The records of this member's repairs. If a write finds the state database corrupt, the need for a repair is recorded there.
@@ -85,6 +88,8 @@ pub struct StateMachine {
     writes: WriteSet,
     applied: Option<LogId>,
     term_changes: TermChanges,
+    /// The value of [`usage::ADDED`], unless damage has kept the state from being counted.
+    added_bytes: Option<u64>,
     membership: StoredMembership,
     kept: Arc<Mutex<SnapshotState>>,
     data_dir: Arc<DataDir>,
@@ -113,6 +118,7 @@ impl StateMachine {
         let durable = applied.map(|id| SnapshotMeta { last_log_id: Some(id), last_membership: membership.clone() });
         Ok(Self {
             term_changes: TermChanges::load(&*engine)?,
+            added_bytes: usage::ADDED.load(&*engine)?,
             engine,
             mvcc,
             writes: WriteSet::default(),
@@ -124,6 +130,11 @@ impl StateMachine {
             outputs,
             metrics,
         })
+    }
+
+    /// Returns the id of the last entry that was applied.
+    pub fn last_applied(&self) -> Option<LogId> {
+        self.applied
     }
 
     fn apply_entry(
@@ -199,6 +210,10 @@ impl StateMachine {
     async fn commit(&mut self, applied: LogId) -> Result<(), EngineError> {
         self.mvcc.save(&mut self.writes);
         save_log_id(&mut self.writes, applied);
+        if let Some(bytes) = &mut self.added_bytes {
+            *bytes += usage::added_by(&self.writes);
+            usage::ADDED.save(*bytes, &mut self.writes);
+        }
         let started = std::time::Instant::now();
         let (engine, writes) = (&self.engine, &self.writes);
         let (data_dir, auth) = (&self.data_dir, &self.mvcc.auth);
@@ -402,9 +417,12 @@ impl StateMachine {
         let to = self.data_dir.next_state()?;
         let cache = self.engine.block_cache_bytes();
         let lock = self.data_dir.lock();
+        let quota = self.outputs.quota.clone();
         let built = crate::threads::spawn_blocking(move || {
             received.move_to(&to)?;
-            Engine::open(&to, cache).map(|engine| engine.holding(lock)).map_err(io::Error::other)
+            let engine = Engine::open(&to, cache).map_err(io::Error::other)?.holding(lock);
+            quota.adopt(&engine).map_err(io::Error::other)?;
+            io::Result::Ok(engine)
         });
         let engine = Arc::new(built.await??);
         let (applied, membership) = load_applied(&*engine).map_err(io::Error::other)?;
@@ -423,6 +441,7 @@ impl StateMachine {
         let removed = load_removed(&*engine).map_err(io::Error::other)?;
         self.outputs.removed.send_replace(removed);
         self.term_changes = TermChanges::load(&*engine).map_err(io::Error::other)?;
+        self.added_bytes = usage::ADDED.load(&*engine).map_err(io::Error::other)?;
         self.mvcc = mvcc;
         self.applied = applied;
         self.membership = membership;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::command::{Command, Outcome};
-use crate::mvcc::alarm;
+use crate::mvcc::{alarm, usage};
 use crate::*;
 
 impl Store {
@@ -30,6 +30,28 @@ impl Store {
     /// Returns whether writes that need space are currently rejected, because a `NOSPACE` alarm is active or a disk is low on space.
     pub fn is_out_of_space(&self) -> bool {
         self.inner.disk.refuses_writes() || self.inner.view.load().alarms.has(AlarmKind::NoSpace)
+    }
+
+    /// Returns the quota that this member enforces, in bytes, or 0 if it has none.
+    pub fn quota_bytes(&self) -> u64 {
+        self.inner.quota.bytes()
+    }
+
+    /// Returns the quota that this member enforces if it is larger than [`Config::quota_backend_bytes`]. After a restore, or an upgrade from
+    /// version 0.5, a store has room for half as much again as it held then, until the configured quota is raised to that.
+    pub fn quota_allowance(&self) -> Option<u64> {
+        self.inner.quota.allowance()
+    }
+
+    /// Returns the bytes that count against the quota.
+    pub(super) fn used_bytes(&self) -> u64 {
+        let view = self.inner.view.load();
+        let engine = view.snapshot.engine();
+        match usage::load(&**engine) {
+            Ok(Some(bytes)) => bytes + (self.inner.lessor.count() * alarm::LEASE_OVERHEAD) as u64,
+            // The state is damaged, which the watchdog reports.
+            Ok(None) | Err(_) => engine.size().1,
+        }
     }
 
     /// Returns the status of this member's disk.
@@ -81,8 +103,7 @@ impl Store {
         if self.inner.disk.refuses_writes() && !self.uses_reserve {
             return Err(Error::NoSpace);
         }
-        let live_bytes = || self.inner.view.load().snapshot.engine().size().1;
-        if self.inner.quota.admits(cost, live_bytes) {
+        if self.inner.quota.admits(cost, || self.used_bytes()) {
             return Ok(());
         }
         let alarm = Alarm { member_id: self.inner.data_dir.identity.member_id, kind: AlarmKind::NoSpace };

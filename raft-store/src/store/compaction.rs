@@ -6,7 +6,6 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::quota::Quota;
 use crate::damage::Damage;
 use crate::disk::{Disk, FOR_STATE, WriteError};
 use crate::engine::Snapshot;
@@ -16,6 +15,7 @@ use crate::metrics::Metrics;
 use crate::mvcc::compact::{self, Cleaned};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::Rows;
+use crate::mvcc::usage;
 use crate::planted::{Bug, planted};
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
@@ -34,16 +34,19 @@ struct Removed {
 }
 
 impl Removed {
-    fn add(&mut self, view: &dyn Read, removals: &WriteSet) -> Result<(), EngineError> {
+    /// Counts the rows that `removals` removes from `view`, and returns their bytes.
+    fn add(&mut self, view: &dyn Read, removals: &WriteSet) -> Result<u64, EngineError> {
+        let mut total = 0;
         for key in removals.family(Family::Rev).keys() {
-            let bytes = view.get(Family::Rev, key)?.map_or(0, |row| row.len());
+            let bytes = view.get(Family::Rev, key)?.map_or(0, |row| usage::of_row(key, &row));
+            total += bytes;
             self.rows += 1;
-            self.bytes += bytes;
-            if bytes as u64 >= limits::BLOB_BYTES {
-                self.blob_bytes += bytes as u64;
+            if bytes >= limits::BLOB_BYTES {
+                self.blob_bytes += bytes;
             }
         }
-        Ok(())
+        self.bytes += total as usize;
+        Ok(total)
     }
 
     fn is_worth_a_flush(&self) -> bool {
@@ -67,7 +70,6 @@ pub async fn clean(
     rows: Arc<Mutex<Rows>>,
     mut floor: watch::Receiver<i64>,
     cleaned: watch::Sender<Cleanup>,
-    quota: Arc<Quota>,
     disk: Arc<Disk>,
     repairs: Arc<Repairs>,
     metrics: Metrics,
@@ -77,11 +79,12 @@ pub async fn clean(
     loop {
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);
-        let (view, quota, own_disk) = (view.clone(), quota.clone(), disk.clone());
+        let view = view.clone();
+        let own_disk = disk.clone();
         let (removed, rows) = (removed.clone(), rows.clone());
         let step = move || {
             own_disk
-                .retry_blocking(FOR_STATE, || clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock()))
+                .retry_blocking(FOR_STATE, || clean_and_flush(&view, target, &own_disk, &mut removed.lock()))
                 .inspect(|()| clear_caches(&view, &rows))
                 .map_err(|error| view.load().snapshot.engine().note(error))
         };
@@ -114,13 +117,7 @@ fn clear_caches(view: &ArcSwap<Applied>, rows: &Mutex<Rows>) {
     drop(old);
 }
 
-fn clean_and_flush(
-    view: &ArcSwap<Applied>,
-    floor: i64,
-    quota: &Quota,
-    disk: &Disk,
-    removed: &mut Removed,
-) -> Result<(), EngineError> {
+fn clean_and_flush(view: &ArcSwap<Applied>, floor: i64, disk: &Disk, removed: &mut Removed) -> Result<(), EngineError> {
     removed.rows = 0;
     let was_behind = clean_to(view, floor, removed)?;
     if was_behind {
@@ -132,8 +129,7 @@ fn clean_and_flush(
         return Ok(());
     }
     let engine = view.load().snapshot.engine().clone();
-    // Removed rows occupy space until files are merged, which files full of removals cause. All of them are merged where space
-    // is scarce.
+    // Removed rows occupy space until files are merged, which files full of removals cause.
     if was_behind && removed.is_worth_a_flush() {
         engine.flush()?;
         removed.bytes = 0;
@@ -143,7 +139,7 @@ fn clean_and_flush(
     // A blob becomes garbage only when a merge drops the reference to it.
     let tables = engine.table_bytes();
     let frees_blobs = removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES) && can_copy(tables);
-    if frees_blobs || quota.is_scarce(engine.size().1) {
+    if frees_blobs {
         engine.compact();
         removed.blob_bytes = 0;
     }
@@ -184,9 +180,9 @@ fn clean_to(view: &ArcSwap<Applied>, floor: i64, removed: &mut Removed) -> Resul
             continue;
         }
         at = compact::step(&view.snapshot, at, floor, limits::COMPACTION_STEP_REVISIONS, &mut writes)?;
-        // Counting reads each row.
-        if !removed.is_worth_a_flush() || engine.blob_bytes() > 0 {
-            removed.add(&view.snapshot, &writes)?;
+        let bytes = removed.add(&*engine, &writes)?;
+        if let Some(before) = usage::REMOVED.load(&*engine)? {
+            usage::REMOVED.save(before + bytes, &mut writes);
         }
         fault::before_cleaning().map_err(EngineError::from)?;
         engine.commit(&writes)?;

@@ -62,7 +62,7 @@ impl Store {
         self.inner.to_leader.ask(Kind::TimeToLive, body, here, decode).await
     }
 
-    /// All leases, in order of their ids.
+    /// Returns all leases in the order of their expiry, as etcd does. Only the leader knows of renewals.
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse, Error> {
         self.inner.read_index.wait().await?;
         Ok(LeaseLeasesResponse { revision: self.revision(), ids: self.inner.lessor.ids() })

@@ -97,6 +97,13 @@ impl Deadlines {
         }
     }
 
+    fn ids(&self) -> Vec<i64> {
+        // `order` lacks the leases that are being revoked.
+        let mut all = Vec::from_iter(self.leases.iter().map(|(id, lease)| (lease.deadline, *id)));
+        all.sort_unstable();
+        all.into_iter().map(|(_, id)| id).collect()
+    }
+
     fn next(&self) -> Option<Instant> {
         self.order.first().map(|(deadline, _)| *deadline)
     }
@@ -146,9 +153,14 @@ impl Lessor {
         Some(Remaining { ttl: left.as_secs() as i64, granted_ttl: lease.ttl.as_secs() as i64 })
     }
 
-    /// Returns the ids of all leases, in order.
+    /// Returns the number of leases.
+    pub fn count(&self) -> usize {
+        self.deadlines.lock().leases.len()
+    }
+
+    /// Returns the ids of all leases, in the order of their expiry.
     pub fn ids(&self) -> Vec<i64> {
-        self.deadlines.lock().leases.keys().copied().collect()
+        self.deadlines.lock().ids()
     }
 
     /// Replaces all leases after the state was replaced. `leases` maps each id to its granted TTL in seconds.
@@ -284,6 +296,7 @@ mod tests {
         assert_eq!(deadlines.next(), Some(at(5)));
         assert_eq!(deadlines.renew(1, at(4)), Some(Duration::from_secs(10)));
         assert_eq!(deadlines.take_expired(at(12), 9), [2]);
+        assert_eq!(deadlines.ids(), [2, 1]);
         assert_eq!(deadlines.renew(2, at(12)), None, "its end is under way");
         assert!(deadlines.take_expired(at(13), 9).is_empty());
         deadlines.retry(2, at(13));

@@ -26,13 +26,13 @@ use super::to_leader::ToLeader;
 use super::{Inner, Store, bootstrap, compaction};
 use crate::damage::DataError;
 use crate::data_dir::DataDir;
-use crate::disk::Disk;
+use crate::disk::{Disk, reserved_files};
 use crate::engine::{Engine, Merges, Snapshot};
 use crate::fatal::end_process;
 use crate::log::LogStorage;
 use crate::mvcc::apply::Mvcc;
 use crate::mvcc::rows::Rows;
-use crate::raft::{Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage, load_applied};
+use crate::raft::{Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage};
 use crate::repair::Repairs;
 use crate::watch::Hub;
 use crate::{Config, Leadership, Metrics, OpenError};
@@ -43,15 +43,15 @@ pub async fn assemble(startup: &Startup, merges: Merges) -> Result<Store, DataEr
     let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();
     data_dir.sweep()?;
-    let engine = open_engine(&config, &data_dir, merges).await?;
+    let quota = Arc::new(Quota::new(config.quota_backend_bytes));
+    let engine = open_engine(startup, merges, quota.clone()).await?;
     let mvcc = Mvcc::load(&*engine)?;
-    let (applied, _) = load_applied(&*engine)?;
-    let shared = Shared::new(startup, &engine, &mvcc, &metrics);
+    let shared = Shared::new(startup, &engine, &mvcc, quota, &metrics);
     let is_low = shared.disk.measure();
     let (outputs, followed, floor) = shared.outputs(mvcc.horizon.compacted);
     let state_machine = StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())?;
     let (parts, log) = parts(startup, &shared, followed, &metrics).await?;
-    if let Some(applied) = applied {
+    if let Some(applied) = state_machine.last_applied() {
         log.align_with(applied);
     }
     let (read_index, leases) = (parts.reads.clone(), parts.leases.clone());
@@ -179,7 +179,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn new(startup: &Startup, engine: &Arc<Engine>, mvcc: &Mvcc, metrics: &Metrics) -> Self {
+    fn new(startup: &Startup, engine: &Arc<Engine>, mvcc: &Mvcc, quota: Arc<Quota>, metrics: &Metrics) -> Self {
         let (config, data_dir) = (&startup.config, &startup.data_dir);
         let horizon = mvcc.horizon;
         let applied = Applied {
@@ -201,7 +201,7 @@ impl Shared {
                 metrics.clone(),
             )),
             lessor: Arc::new(Lessor::new(&mvcc.leases, metrics.clone())),
-            quota: Arc::new(Quota::new(config.quota_backend_bytes)),
+            quota,
             disk: Arc::new(Disk::new(data_dir, config.disk_reserve_bytes)),
             repairs: startup.repairs.clone(),
         }
@@ -221,7 +221,6 @@ impl Shared {
             self.rows.clone(),
             floor,
             cleaned,
-            self.quota.clone(),
             self.disk.clone(),
             self.repairs.clone(),
             metrics.clone(),
@@ -265,6 +264,7 @@ impl Shared {
             view: self.view.clone(),
             rows: self.rows.clone(),
             tokens: self.tokens.clone(),
+            quota: self.quota.clone(),
             proposals: self.proposals.clone(),
             hub: self.hub.clone(),
             lessor: self.lessor.clone(),
@@ -287,10 +287,14 @@ impl Shared {
     }
 }
 
-async fn open_engine(config: &Config, data_dir: &DataDir, merges: Merges) -> Result<Arc<Engine>, DataError> {
-    let (path, cache) = (data_dir.state(), config.block_cache_bytes);
-    let lock = data_dir.lock();
-    let open = move || Engine::open_with(&path, cache, merges).map(|engine| engine.holding(lock));
+async fn open_engine(startup: &Startup, merges: Merges, quota: Arc<Quota>) -> Result<Arc<Engine>, DataError> {
+    let data_dir = startup.data_dir.clone();
+    let cache = startup.config.block_cache_bytes;
+    let open = move || {
+        let reserved = reserved_files(&data_dir.log());
+        let engine = Engine::open_with(&data_dir.state(), cache, merges, Some(&reserved))?.holding(data_dir.lock());
+        quota.adopt(&engine).map(|()| engine)
+    };
     let engine = crate::threads::spawn_blocking(open).await;
     let engine = engine.map_err(|error| OpenError::State(error.to_string()))?;
     Ok(Arc::new(engine?))

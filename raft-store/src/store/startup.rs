@@ -12,7 +12,7 @@ use super::open::assemble;
 use super::{Store, bootstrap};
 use crate::damage::DataError;
 use crate::data_dir::{COMPACT_FORMAT, DataDir, Identity};
-use crate::disk::release_reserve_for_start;
+use crate::disk::release_last_reserve;
 use crate::engine::Merges;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
 use crate::raft::query::{RepairOrder, Report};
@@ -39,7 +39,7 @@ pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> 
     let has_data = DataDir::has_identity(&config.data_dir);
     let mut attempts = 0;
     loop {
-        match try_open(config.clone(), options.clone()).await {
+        match try_open(config.clone(), options.clone(), attempts > 0).await {
             Err(DataError::DiskFull(error)) if has_data => {
                 if attempts % 60 == 0 {
                     tracing::error!(%error, "the disk is full: waiting for space to start");
@@ -52,13 +52,13 @@ pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> 
     }
 }
 
-async fn try_open(config: Config, options: Options) -> Result<Store, DataError> {
+async fn try_open(config: Config, options: Options, lacked_space: bool) -> Result<Store, DataError> {
     let network = config.peer_network.clone().unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
     let is_new = !DataDir::has_identity(&config.data_dir);
     let locked = lock(&config, &network).await;
     if matches!(locked, Err(DataError::DiskFull(_))) {
         // The next attempt needs space, for example because the lock file is missing.
-        release_reserve_for_start(&config.data_dir);
+        release_last_reserve(&config.data_dir);
     }
     let (data_dir, repairs) = locked?;
     let startup = Startup { config, options, network, data_dir, repairs, is_new };
@@ -67,7 +67,9 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
     let mut found = found.map_err(|error| OpenError::Log(error.into()))??;
     loop {
         // Only after the inspection, which is slow and writes nothing: a program that fills the disk would take the space meanwhile.
-        release_reserve_for_start(&startup.config.data_dir);
+        if lacked_space || found.verdict != Verdict::Whole {
+            release_last_reserve(&startup.config.data_dir);
+        }
         if let Some(order) = startup.await_order(&found).await? {
             return startup.repair(order).await;
         }

@@ -115,6 +115,7 @@ impl Recorded {
     }
 }
 
+/// self-repair.md: "A member acknowledges a write only when it is on disk".
 #[tokio::test(flavor = "multi_thread")]
 async fn power_loss_at_any_point_of_a_log_write_loses_no_acknowledged_write() {
     let dir = tempfile::tempdir().unwrap();

@@ -59,6 +59,24 @@ async fn sole_member_starts_on_a_full_disk_and_accepts_only_writes_allowed_to_us
     }
 }
 
+/// The ballast is gone here, as if another program took at once whatever the member releases.
+#[tokio::test(flavor = "multi_thread")]
+async fn start_on_a_full_disk_writes_only_into_space_that_the_member_owns() {
+    let disk = SmallDisk::mount(DISK_BYTES).unwrap();
+    let config = Config::new(disk.path().join("data"));
+    let mut store = open(&config).await;
+    for start in 0..10 {
+        put(&store.with_reserve(), "k", &start.to_string()).await;
+        store.shutdown().await;
+        drop(store);
+        fs::write(disk.path().join("data/ballast"), "").unwrap();
+        fill_disk::bytes(disk.path()).unwrap();
+        store = within(open(&config)).await;
+        assert_eq!(get(&store, "k").await.unwrap().0, start.to_string());
+    }
+    store.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_reserved_disk_space_is_used_up_waits_for_space_and_loses_no_write() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();

@@ -84,6 +84,7 @@ async fn defragmentation_reclaims_the_space_of_even_a_single_overwritten_large_v
     store.shutdown().await;
 }
 
+/// self-repair.md: "Reads of that block fail".
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_a_value_from_a_damaged_rocksdb_blob_file_fails_with_data_loss() {
     let dir = tempfile::tempdir().unwrap();

@@ -76,6 +76,7 @@ async fn data_written_to_a_single_member_store_survives_a_restart() {
     store.shutdown().await;
 }
 
+/// self-repair.md: "each sync commits a larger batch of writes".
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_share_log_entries_and_each_gets_its_own_response() {
     let dir = tempfile::tempdir().unwrap();

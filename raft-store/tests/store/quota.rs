@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_store::*;
 
+use crate::harness::open;
+
 async fn put(store: &Store, key: &str, bytes: usize) -> Result<i64, Error> {
     let request = PutRequest {
         key: Bytes::from(key.to_owned()),
@@ -60,6 +62,48 @@ async fn writes_over_the_quota_are_rejected_until_the_alarm_is_disarmed() {
     let none = store.alarm_deactivate(member, AlarmKind::NoSpace).await.unwrap();
     assert_eq!(none.alarms, []);
     put(&store, "k", 100_000).await.expect("there is room again");
+    store.shutdown().await;
+}
+
+/// Puts values that compress well until one is rejected, and returns how many were accepted.
+async fn fill_with_zeros(store: &Store) -> usize {
+    let request = PutRequest { key: "zeros".into(), value: vec![0; 1_000_000].into(), ..Default::default() };
+    let mut accepted = 0;
+    while store.put(request.clone()).await != Err(Error::NoSpace) {
+        accepted += 1;
+        assert!(accepted < 30, "the quota is not kept");
+    }
+    accepted
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quota_counts_uncompressed_bytes_and_a_reset_store_has_room_for_half_as_much_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::new(dir.path());
+    config.quota_backend_bytes = 10_500_000;
+    let store = open(&config).await;
+    assert_eq!(fill_with_zeros(&store).await, 10);
+    store.compact(store.revision() - 6, true).await.unwrap();
+    let used = store.status().db_size_in_use;
+    assert_eq!(used / 1000, 7000);
+    store.shutdown().await;
+    drop(store);
+
+    config.quota_backend_bytes = 1_000_000;
+    let store = open(&config).await;
+    assert_eq!(store.status().db_size_in_use, used);
+    assert_eq!(store.quota_allowance(), None, "a restart gives no room");
+    store.shutdown().await;
+    drop(store);
+
+    let lock = std::fs::File::open(dir.path().join("LOCK")).unwrap();
+    tokio::task::spawn_blocking(move || lock.lock()).await.unwrap().unwrap();
+    let new = NewCluster { cluster_id: 1, name: "new".into(), peer_urls: vec![], revision: 0, puts: vec![] };
+    StoppedMember::open(dir.path()).unwrap().bootstrap(new).unwrap();
+    let store = open(&config).await;
+    assert_eq!(store.quota_allowance(), Some(used + used / 2), "a new count agrees with the counters");
+    store.compact(put(&store, "k", 1).await.unwrap(), true).await.unwrap();
+    assert_eq!(fill_with_zeros(&store).await, 9);
     store.shutdown().await;
 }
 

@@ -64,6 +64,7 @@ async fn stopped_member(data_dir: &Path) -> Config {
     config
 }
 
+/// self-repair.md: "a member verifies its Raft log and state database before it writes, and leaves damaged files unchanged".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_with_missing_files_fails_to_open_changes_nothing_and_opens_once_they_are_back() {
     for moved in [&["state/CURRENT"][..], &["log"], &["log", "state"], &["store.json"]] {
@@ -172,6 +173,8 @@ async fn log_directory_that_is_removed_while_the_store_runs_is_recreated_with_al
     store.shutdown().await;
 }
 
+/// self-repair.md: "the member moves its data aside, copies the leader's, and votes again".
+/// self-repair.md: "After a repair, the member's old data is in the subdirectory".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repaired_member_votes_again_and_its_data_from_before_the_repair_is_kept_aside() {
     let mut cluster = Cluster::bootstrap(3).await;
@@ -248,6 +251,8 @@ async fn sole_member_with_damaged_history_keeps_serving_and_ends_watches_of_that
     cluster.close().await;
 }
 
+/// self-repair.md: "The state database is deleted under a running member".
+/// self-repair.md: "`store.json` are deleted under a running member".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_and_identity_files_deleted_while_the_member_runs_are_repaired() {
     let mut cluster = Cluster::bootstrap(3).await;

@@ -20,8 +20,8 @@ pub(super) fn prepare(
     versions: &Versions,
     extensions: &mut Vec<Arc<dyn Extension>>,
 ) -> Arc<History> {
-    let (store, versions, quota) = (store.clone(), versions.clone(), args.quota.bytes());
-    let history = History::new(args.journal.limits(quota), JournalHost { store, versions, quota });
+    let host = JournalHost { store: store.clone(), versions: versions.clone() };
+    let history = History::new(args.journal.limits(args.quota.bytes()), host);
     extensions.push(history.clone());
     history
 }

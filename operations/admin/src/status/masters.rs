@@ -111,6 +111,15 @@ pub(super) fn table(masters: &[Master]) -> Table {
     table
 }
 
+/// Returns a warning if a store has more room than its flag gives. It is not a problem, which would stop the upgrade that causes it.
+pub(super) fn quota_warning(masters: &[Master]) -> Option<String> {
+    let bytes = masters.iter().filter_map(|master| master.report.as_ref().ok()?.0.quota_allowance_bytes).max()?;
+    Some(format!(
+        "Warning: the datastore's keys and values needed more room than its quota gives, and got it at an upgrade or restore. \
+         Fix: set --quota-backend-bytes to at least {bytes} on all masters"
+    ))
+}
+
 pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
     masters.iter().for_each(|master| master.add_problems(problems));
     super::backup::add_problems(masters, problems);

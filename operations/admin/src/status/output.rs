@@ -18,6 +18,7 @@ impl Status {
         let mut parts = vec![self.summary.clone()];
         if let Some(masters) = &self.masters {
             parts[0] += &format!("\n{}", masters::table(masters));
+            parts.extend(masters::quota_warning(masters));
             parts.extend(backup::of(masters).map(backup::summary));
         }
         if let Some(redundancy) = &self.redundancy {
@@ -109,6 +110,7 @@ fn master(master: &Master) -> Value {
         "revision": own.map(|own| own.revision),
         "term": own.map(|own| own.raft_term),
         "storeBytes": own.map(|own| own.db_size_bytes),
+        "quotaAllowanceBytes": own.and_then(|own| own.quota_allowance_bytes),
         "lastSnapshot": own.and_then(|own| own.snapshots.as_ref()?.last_good),
     })
 }

@@ -118,6 +118,7 @@ fn metrics_count_the_operations_of_the_store() -> Result<()> {
         "xebec_store_apply_duration_seconds_count",
         "etcd_network_peer_sent_bytes_total",
         "etcd_network_peer_received_bytes_total",
+        "etcd_server_client_requests_total",
     ] {
         ensure!(grown(name) > 0.0, "{name} did not grow");
     }
