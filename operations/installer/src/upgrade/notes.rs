@@ -1,4 +1,4 @@
-//! Checks those upgrade notes of the changelog that the cluster's objects can decide. Each note is a function that lists what it affects.
+//! Checks those notes of docs/upgrade-notes.md that the cluster's objects can decide. Each note is a function that lists what it affects.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
