@@ -27,6 +27,7 @@ pub fn end_process(what: &str, error: &dyn Display) -> ! {
 fn exit(what: &str, error: &dyn Display, advice: &str) -> ! {
     let text = error.to_string();
     tracing::error!(error = text, advice, "{what} failed; ending");
+    crate::fault::before_exit(what, &text);
     eprintln!("{what} failed: {text}; ending: {advice}");
     std::process::exit(1)
 }

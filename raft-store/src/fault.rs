@@ -35,9 +35,24 @@ pub(crate) fn before_log_sync() -> io::Result<()> {
 pub use crate::threads::{fail_writes, fill_disk, hang_disk, simulate, slow_disk};
 
 thread_local! {
+    static EXIT: Cell<Option<String>> = const { Cell::new(None) };
     static POWER_IS_LOST: Cell<bool> = const { Cell::new(false) };
     pub(crate) static HAS_COMPRESSED: Cell<bool> = const { Cell::new(false) };
     pub(crate) static HAS_STORED_REFERENCE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A hook that is called before the process exits. Simulated members share a process, so there it ends only the calling task, and leaves the
+/// rest to the caller of [`take_exit`].
+pub(crate) fn before_exit(what: &str, error: &str) {
+    if crate::threads::simulated() {
+        EXIT.set(EXIT.take().or_else(|| Some(format!("{what} failed: {error}"))));
+        std::panic::resume_unwind(Box::new(()));
+    }
+}
+
+/// Returns why a simulated member on this thread has tried to exit since the last call, if one has.
+pub fn take_exit() -> Option<String> {
+    EXIT.take()
 }
 
 /// Returns whether the simulated members on this thread have used both features of the compact data format: a compressed log record, and a

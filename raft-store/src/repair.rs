@@ -331,3 +331,21 @@ fn starting(cause: &str) -> Repair {
 fn now() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// self-repair.md: "A member keeps the old data from its last three repairs".
+    #[test]
+    fn old_data_is_kept_of_the_last_three_repairs_and_of_all_that_diverged() {
+        let dir = tempfile::tempdir().unwrap();
+        let repairs = Repairs::load(Arc::new(DataDir::open(dir.path(), None, || (1, 1)).unwrap())).unwrap();
+        for number in 1..=6 {
+            let old_data = repairs.old_data(number);
+            fs::create_dir_all(&old_data).unwrap();
+            repairs.record(Repair { old_data: Some(old_data), diverged: number == 1, ..starting("a cause") }).unwrap();
+        }
+        assert_eq!(Vec::from_iter((1..=6).filter(|number| repairs.old_data(*number).exists())), [1, 4, 5, 6]);
+    }
+}

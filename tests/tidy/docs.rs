@@ -52,6 +52,22 @@ fn source_files_that_the_docs_name_exist() {
     report(findings);
 }
 
+/// A test quotes each guarantee that it checks, so the manual cannot change one unnoticed.
+#[test]
+fn guarantees_that_tests_quote_are_in_the_manual() {
+    let page = std::fs::read_to_string(root().join("docs/datastore/self-repair.md")).expect("the page");
+    let page = page.replace('\n', " ");
+    let mut findings = Vec::new();
+    for file in files(&[".rs"]) {
+        for (number, line) in file.lines() {
+            let quote = line.trim().strip_prefix("/// self-repair.md: ").unwrap_or_default().trim_matches(['"', '.']);
+            let missing = quote.split(" … ").filter(|words| !page.contains(words));
+            findings.extend(missing.map(|words| format!("{}:{number}: the manual does not say {words:?}", file.path)));
+        }
+    }
+    report(findings);
+}
+
 #[test]
 fn architecture_document_names_every_product_crate() {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");

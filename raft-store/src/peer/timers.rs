@@ -38,6 +38,8 @@ impl Timers {
 mod tests {
     use super::*;
 
+    /// self-repair.md: "The election timeout is six round trips, and at least 1 s".
+    /// self-repair.md: "stops the election timeout from adapting".
     #[test]
     fn election_timeout_grows_with_the_round_trip_time_unless_fixed_timers_are_configured() {
         for (fixed_timers, round_trip, expected) in

@@ -68,6 +68,7 @@ pub async fn yield_without_commits(raft: &Raft, reconfigure: &Reconfigure) -> Op
         sleep(limits::PROBE_INTERVAL).await;
         let now = raft.data_metrics().borrow_watched().clone();
         let committed = now.local_committed.map(|id| id.index);
+        let purged = now.purged.map_or(0, |id| id.index);
         let leads = now.replication.is_some();
         if !leads || now.local_committed >= now.last_log || progress.0 != committed {
             progress = (committed, Instant::now());
@@ -77,7 +78,7 @@ pub async fn yield_without_commits(raft: &Raft, reconfigure: &Reconfigure) -> Op
         }
         if progress.1.elapsed() >= limit
             && let Ok((members, facts)) = reconfigure.look(raft)
-            && let Some(successor) = replacement(&members, facts, committed)
+            && let Some(successor) = replacement(&members, facts, committed, purged)
         {
             tracing::error!(
                 to = format_args!("{successor:x}"),
@@ -93,12 +94,13 @@ pub async fn yield_without_commits(raft: &Raft, reconfigure: &Reconfigure) -> Op
     }
 }
 
-/// Returns the successor of a leader that commits nothing, if the voters that respond and have all `committed` entries are a majority
-/// without that leader. Otherwise they could not elect one of them.
-fn replacement(members: &Membership, mut facts: Facts, committed: Option<u64>) -> Option<u64> {
-    facts.active.retain(|id| *id != facts.leader && facts.matched.get(id).copied() >= committed);
-    let ready = members.voter_ids().filter(|id| facts.active.contains(id));
-    if 2 * ready.count() <= members.voter_ids().count() {
+/// Returns the successor of a leader that commits nothing, if the other voters can go on without it. Those that respond and need no entry
+/// up to `purged` must be a majority, and one of them must have all `committed` entries.
+fn replacement(members: &Membership, mut facts: Facts, committed: Option<u64>, purged: u64) -> Option<u64> {
+    let matched = |id: &u64| facts.matched.get(id).copied();
+    facts.active.retain(|id| *id != facts.leader && matched(id) >= Some(purged));
+    let ready = Vec::from_iter(members.voter_ids().filter(|id| facts.active.contains(id)));
+    if 2 * ready.len() <= members.voter_ids().count() || ready.iter().all(|id| matched(id) < committed) {
         return None;
     }
     best_successor(members, &facts)
@@ -111,6 +113,8 @@ mod tests {
     use super::*;
     use crate::raft::MemberInfo;
 
+    /// self-repair.md: "transfers leadership, if the other voters are a majority".
+    /// self-repair.md: "a leader transfers leadership to a healthy voter if there is one".
     #[test]
     fn leader_without_commits_yields_only_to_a_majority_that_has_all_committed_entries() {
         let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));
@@ -118,7 +122,8 @@ mod tests {
             (&[1, 2, 3][..], 9, 3, Some(3)),
             (&[1, 2, 3], 9, 2, Some(2)),
             (&[1, 2], 9, 2, None),
-            (&[1, 2, 3], 8, 2, None),
+            (&[1, 2, 3], 8, 2, Some(2)),
+            (&[1, 2, 3], 4, 2, None),
         ] {
             let facts = Facts {
                 leader: 1,
@@ -128,7 +133,7 @@ mod tests {
                 useful: [useful].into(),
                 ..Facts::default()
             };
-            assert_eq!(replacement(&members, facts, Some(9)), expected, "{active:?} {third_matched}");
+            assert_eq!(replacement(&members, facts, Some(9), 5), expected, "{active:?} {third_matched}");
         }
     }
 }

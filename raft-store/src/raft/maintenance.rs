@@ -209,6 +209,7 @@ async fn attend(raft: &Raft, reconfigure: &Reconfigure) -> Result<(), Error> {
 mod tests {
     use super::*;
 
+    /// self-repair.md: "The leader keeps its log … while the member gains on it".
     #[test]
     fn log_is_kept_for_a_follower_only_while_it_gains_on_the_leader() {
         let mut lags = Lags::default();

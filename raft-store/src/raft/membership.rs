@@ -363,6 +363,7 @@ mod tests {
         check(Change::Remove { id: 4 }, &membership(3, 1), &all, "RemoveNodes");
     }
 
+    /// self-repair.md: "is rejected … if it removes a healthy voter and leaves no healthy majority".
     #[test]
     fn removal_must_leave_a_majority_that_commits_and_takes_no_needed_useful_voter() {
         let three = membership(3, 0);

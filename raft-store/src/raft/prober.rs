@@ -284,6 +284,7 @@ impl Prober {
 mod tests {
     use super::*;
 
+    /// self-repair.md: "a voter must also have applied what the leader had about two seconds earlier".
     #[test]
     fn member_keeps_up_if_it_has_applied_what_the_leader_had_one_probe_earlier() {
         let mut member = Probed { responds: true, ..Probed::default() };

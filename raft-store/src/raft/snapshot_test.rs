@@ -188,3 +188,18 @@ async fn interrupted_snapshot_stream_resumes_with_the_same_bytes() {
     }
     store.shutdown().await;
 }
+
+/// self-repair.md: "The leader keeps its log while the transfer progresses".
+#[tokio::test(flavor = "multi_thread")]
+async fn log_is_held_only_for_a_transfer_that_runs_and_progresses() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).await;
+    put(&store, "k", b"v").await;
+    let snapshot = store.raft().get_snapshot().await.unwrap().unwrap().snapshot;
+    let source = snapshot.source().unwrap();
+    let state = super::snapshot::SnapshotState { durable: None, sending: Some(source.clone()) };
+    assert!(state.holds_log());
+    *source.progressed.lock() -= limits::SNAPSHOT_HOLDS_LOG;
+    assert!(!state.holds_log());
+    store.shutdown().await;
+}

@@ -231,6 +231,7 @@ mod tests {
         incoming.begin(announced.iter().flat_map(|number| number.to_le_bytes()).collect()).await.unwrap()
     }
 
+    /// self-repair.md: "The leader's state travels compressed, unless one of the two members runs 0.5".
     #[tokio::test]
     async fn transfer_resumes_at_its_offset_and_is_compressed_only_if_the_leader_offers_that() {
         let snapshot = sample_file();

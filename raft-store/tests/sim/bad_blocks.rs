@@ -1,6 +1,6 @@
 //! Scenarios in which routine work reaches a bad block while the cluster needs the damaged member's vote.
 
-use raft_store::{Error, RangeRequest};
+use raft_store::Error;
 
 use super::world::World;
 
@@ -25,6 +25,8 @@ pub fn compacted(world: &mut World) {
 
 /// Checks that a member which cannot apply the change of a damaged value serves nothing, but votes, also after a restart. When its log is
 /// the longest, it leads until another voter has that log.
+///
+/// self-repair.md: "The member stalls until it can be repaired: it votes and keeps its log, but serves nothing".
 pub fn changed(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let third = 3 - at - observer;
@@ -49,14 +51,13 @@ pub fn changed(world: &mut World) {
 }
 
 fn require_stall(world: &mut World, at: usize) {
-    let request = RangeRequest { range: raft_store::KeyRange::single("probe"), ..RangeRequest::default() };
-    world.require("it serves not even serializable reads", |world| {
-        world.hosts[at].store().is_some_and(|store| store.range_serializable(&request) == Err(Error::NoLeader))
-    });
+    world.require("it has stalled", |world| world.is_stalled(at));
     assert!(world.put(at, "probe", 0).is_err(), "a stalled member has acknowledged a write");
 }
 
 /// Checks that a stalled member keeps all entries that it has not applied, however many they are, and appends none on a low disk.
+///
+/// self-repair.md: "a stalled member cannot purge its log".
 pub fn stalled_for_long(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let third = 3 - at - observer;

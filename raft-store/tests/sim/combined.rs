@@ -110,6 +110,9 @@ fn draw(world: &mut World, scenario: &str) -> [Fault; 3] {
 
 /// Runs a scenario of combined faults. Panics if an acknowledged write that a disk still holds is dropped without an alarm, if a member
 /// that has lost its data votes, or if a member that cannot start changes its files.
+///
+/// self-repair.md: "Acknowledged writes are kept, with one exception".
+/// self-repair.md: "a member that has a copy of them reports `diverged`".
 pub fn play(world: &mut World, scenario: &str) -> Outcome {
     world.history.lock().stop = true;
     world.history.lock().watches.clear();

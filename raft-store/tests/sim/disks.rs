@@ -17,7 +17,7 @@ impl World {
         self.hosts[at].config.data_dir.clone()
     }
 
-    fn segments(&self, at: usize) -> Vec<PathBuf> {
+    pub fn segments(&self, at: usize) -> Vec<PathBuf> {
         let mut files = files_in(&self.data(at).join("log"));
         files.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
         files
@@ -34,9 +34,15 @@ impl World {
         self.segments(at).iter().try_for_each(fs::remove_file).expect("they are there");
     }
 
-    /// Picks a voter whose data will be tampered with, and another voter to observe it, and returns their host indexes. By the time it
-    /// returns, all members have flushed their data and have been probed.
+    /// Picks a voter whose data will be tampered with, and another voter to observe it, and returns their host indexes.
     pub fn victim_and_observer(&mut self) -> (usize, usize) {
+        let voters = self.settled_voters();
+        self.hosts[voters[0]].tampered = true;
+        (voters[0], voters[1])
+    }
+
+    /// Ends all faults, and returns the voters in random order once all members have flushed their data and have been probed.
+    pub fn settled_voters(&mut self) -> Vec<usize> {
         let mut voters = self.calm();
         // A leader's own sync may last for seconds while its followers commit.
         while self.hosts.iter().any(|host| host.slow_until > self.net.now()) {
@@ -44,8 +50,7 @@ impl World {
             voters = self.calm();
         }
         self.pass(1_500);
-        self.hosts[voters[0]].tampered = true;
-        (voters[0], voters[1])
+        voters
     }
 
     /// Flushes the state of the member on host `at` and shuts the member down. It stays down until [`Self::switch_on`] is called.
@@ -102,6 +107,8 @@ impl World {
 }
 
 /// Reverts one machine to a snapshot of its disk. The member must catch up and keep its data.
+///
+/// self-repair.md: "The member catches up from the leader".
 pub fn revert(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let backup = Backup::of(&world.data(at));
@@ -120,6 +127,8 @@ pub fn revert(world: &mut World) {
 
 /// Simulates a restore of the whole cluster. All machines but one are restored from older backups and started first, and the one with the
 /// newest data is started last. Writes that only this last machine holds are lost, which is accepted because the operator chose to restore.
+///
+/// self-repair.md: "The member holds committed writes that the cluster lacks … The member is repaired".
 pub fn restore_all(world: &mut World) {
     let (newest, observer) = world.victim_and_observer();
     let others = world.serving().into_iter().filter(|at| *at != newest);
@@ -157,6 +166,8 @@ pub fn remove_log(world: &mut World) {
     world.require_repair(observer, at, "missing");
 }
 
+/// self-repair.md: "Files of the Raft log … are missing, cut short or damaged, or the state database does not open".
+/// self-repair.md: "If one of three voters has wrong data, writes continue, and acknowledged writes are kept".
 pub fn damage(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let kind = world.random.random_range(0..4);
@@ -186,6 +197,9 @@ pub fn damage(world: &mut World) {
 }
 
 /// Removes a key from one member's state while keeping all checksums valid, so that only the comparison of hashes reveals it.
+///
+/// self-repair.md: "A member's data differs from the other members' for any other reason … The member is repaired".
+/// self-repair.md: "At startup, a master waits … for the members to compare hashes".
 pub fn alter(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.remove_key(at);
@@ -194,6 +208,8 @@ pub fn alter(world: &mut World) {
 }
 
 /// Deletes the Raft log's files of all members while they are running. Later it crashes all members, and checks that nothing is lost.
+///
+/// self-repair.md: "The member writes them back, without a restart or another member".
 pub fn unlink(world: &mut World) {
     let voters = world.calm();
     for at in &voters {
@@ -206,6 +222,7 @@ pub fn unlink(world: &mut World) {
     world.calm();
 }
 
+/// self-repair.md: "A member with a hung disk accepts no entries, does not vote, and transfers leadership".
 pub fn hang(world: &mut World) {
     for takes_leader in [true, false] {
         let mut voters = world.calm();
@@ -278,6 +295,9 @@ pub fn failed_writes(world: &mut World) {
 
 /// Checks that a damaged member is not repaired while there is no healthy majority, and that it does not vote in elections during its
 /// repair.
+///
+/// self-repair.md: "The member does not vote until it is repaired".
+/// self-repair.md: "Once a leader backed by a healthy majority contacts the damaged member".
 pub fn no_vote_during_repair(world: &mut World) {
     let (at, other) = world.victim_and_observer();
     let third = 3 - at - other;
@@ -299,6 +319,10 @@ pub fn no_vote_during_repair(world: &mut World) {
 
 /// Tests a member that gets read errors (EIO) and has too little disk space for a repair. The member must keep running and report the
 /// missing space, and must be repaired once it has the space.
+///
+/// self-repair.md: "The member keeps running until it can be repaired".
+/// self-repair.md: "masters and the witness read all blocks every hour".
+/// self-repair.md: "If a member lacks disk space for its repair, … say how much".
 pub fn bad_block(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.flush_blob(at);

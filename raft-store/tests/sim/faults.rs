@@ -5,7 +5,7 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::network::{MILLI, Quality};
-use super::scenarios::LASTING;
+use super::scenarios::{LASTING, OUTAGES};
 use super::world::{World, name, url};
 
 /// The maximum number of members of a simulated cluster.
@@ -45,7 +45,8 @@ impl World {
 
     fn lasting_fault(&mut self) {
         self.hold_faults();
-        let (name, play) = *LASTING.choose(&mut self.random).expect("it is not empty");
+        let faults = if self.random.random_ratio(1, 3) { &OUTAGES[..] } else { &LASTING };
+        let (name, play) = *faults.choose(&mut self.random).expect("it is not empty");
         if self.calm().len() >= 3 {
             self.trace(&format!("lasting fault: {name}"));
             play(self);
@@ -61,7 +62,8 @@ impl World {
             22..30 => self.stop(at),
             30..40 => self.pause(at),
             40..47 => self.slow_disk(at),
-            47..70 => return self.partition(),
+            47..66 => return self.partition(),
+            66..70 => return self.lose_large_packets(at),
             70..77 => return self.degrade(),
             77..82 => self.everyone_loses_power(),
             82..86 => self.move_leader(),
@@ -150,6 +152,14 @@ impl World {
         true
     }
 
+    fn lose_large_packets(&mut self, at: usize) -> bool {
+        let links = (0..self.hosts.len()).flat_map(|other| [(at, other), (other, at)]);
+        let links = Vec::from_iter(links.filter(|_| self.random.random_ratio(2, 3)));
+        self.trace(&format!("these links lose large packets: {links:?}"));
+        self.net.lock().loses_large.extend(links);
+        true
+    }
+
     fn degrade(&mut self) -> bool {
         let quality = Quality {
             latency_micros: (100, self.random.random_range(5_000..400_000)),
@@ -196,7 +206,7 @@ impl World {
         }
     }
 
-    fn add_member(&mut self) {
+    pub fn add_member(&mut self) {
         let Some((at, members)) = self.known_members() else {
             return;
         };

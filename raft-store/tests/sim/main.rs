@@ -14,9 +14,12 @@ mod history;
 mod host;
 mod libc_seam;
 mod network;
+mod outages;
 mod places;
 mod progress;
+mod routine;
 mod scenarios;
+mod timing;
 mod workload;
 mod world;
 
@@ -65,21 +68,19 @@ fn simulate(seed: u64) -> bool {
     let is_combined = combined::names().any(|name| name == wanted);
     let scenario = scenarios::all().find(|(name, ..)| *name == wanted);
     assert!(is_combined || scenario.is_some() || wanted.is_empty(), "no such scenario: {wanted}");
-    let sizes = scenario.map_or(&[2, 3, 3, 5][..], |(_, sizes, _)| sizes);
+    let sizes = scenario.map_or(scenarios::ANY_SIZE, |(_, sizes, _)| sizes);
     let sizes = if is_combined { &[3] } else { sizes };
     let mut world = World::new(seed, dir.path().to_owned(), verbose, sizes);
+    if world.hosts.len() == 2 {
+        scenarios::add_witness(&mut world);
+    }
     match scenario {
         None if is_combined => {
             let outcome = serde_json::to_string(&combined::play(&mut world, &wanted));
             println!("seed {seed}{OUTCOME}{}", outcome.expect("it is JSON"));
         }
         Some((.., play)) => play(&mut world),
-        None => {
-            if world.hosts.len() == 2 {
-                scenarios::add_witness(&mut world);
-            }
-            world.run(seconds() * 1_000);
-        }
+        None => world.run(seconds() * 1_000),
     }
     if !is_combined {
         world.settle();
@@ -256,7 +257,7 @@ fn simulation_detects_each_deliberately_planted_bug() {
         ("count-absent-voters", "bad-block-beside-off"),
         ("end-at-cleanup", "bad-block-is-compacted"),
         ("end-at-apply", "bad-block-is-changed"),
-        ("count-lagging-voters", "removal-beside-behind"),
+        ("count-lagging-voters", "membership-beside-behind"),
         ("measure-lag-by-commit", "large-packets-lost"),
     ] {
         let (good, said) = verify(1, 0, scenario, Some(bug));

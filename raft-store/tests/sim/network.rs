@@ -223,11 +223,16 @@ impl Net {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    /// Ends the loss of large packets, and resets the connections that it may have stuck.
+    pub fn carry_large_packets(&self) {
+        let lossy = std::mem::take(&mut self.lock().loses_large);
+        self.reset(|from, to| lossy.contains(&(from, to)) || lossy.contains(&(to, from)));
+    }
+
     /// Heals all network partitions. If `keep` is set, the data that a partition held up is delivered late. Otherwise the connections
     /// across the partitions are reset.
     pub fn heal(&self, keep: bool) {
-        let lossy = std::mem::take(&mut self.lock().loses_large);
-        self.reset(|from, to| lossy.contains(&(from, to)) || lossy.contains(&(to, from)));
+        self.carry_large_packets();
         let blocked = std::mem::take(&mut self.lock().blocked);
         if !keep {
             self.reset(|from, to| blocked.contains(&(from, to)) || blocked.contains(&(to, from)));

@@ -74,6 +74,8 @@ pub fn relocate(world: &mut World) {
 
 /// Checks that a process with damaged data does not wait forever for a repair when no leader will contact it: because it is a copy of a
 /// member, has moved to another address, or was removed from the cluster.
+///
+/// self-repair.md: "A damaged master is repaired even if it restarts with a new address".
 pub fn damaged_elsewhere(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let id = world.hosts[at].store().expect("it serves").status().member_id;
@@ -98,6 +100,9 @@ pub fn damaged_elsewhere(world: &mut World) {
 
 /// Runs a scenario with long round-trip times between all members. The cluster must make progress after it loses its leader, and after all
 /// members restart and no longer know their round-trip times.
+///
+/// self-repair.md: "Members measure the round trip to each other every second".
+/// self-repair.md: "600 ms, the most that is supported".
 pub fn distance(world: &mut World) {
     let mut voters = world.calm();
     let round_trip = *[120, 300, 600].choose(&mut world.random).expect("it is not empty");
@@ -118,6 +123,8 @@ pub fn distance(world: &mut World) {
 
 /// Checks that a member catches up, from the log or by a snapshot, over a link so slow that sending one entry takes longer than any
 /// timeout.
+///
+/// self-repair.md: "A lagging member can catch up even over a 1 Mbit/s link with 2 % packet loss".
 pub fn slow_link(world: &mut World) {
     let voters = world.calm();
     let (at, other) = (voters[0], voters[1]);

@@ -111,6 +111,7 @@ impl World {
         let starts: Vec<u64> =
             self.hosts.iter_mut().map(|host| std::mem::replace(&mut host.starts_at, u64::MAX)).collect();
         self.net.lock().quality = Quality::GOOD;
+        self.net.carry_large_packets();
         self.require("a healthy majority, if there is one, accepts a write", |world| {
             // A leader outside of it may serve another majority.
             let at = world.leader().filter(|_| world.random.random());

@@ -5,12 +5,17 @@ use raft_store::{Bootstrap, Error, PutRequest};
 
 use super::network::MILLI;
 use super::world::{World, name, url};
-use super::{bad_blocks, disks, places};
+use super::{bad_blocks, disks, outages, places, timing};
 
 /// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 20] = [
+/// The sizes from which a random run draws. A cluster of two gets a witness.
+pub const ANY_SIZE: &[usize] = &[2, 3, 3, 5];
+/// The host of that witness.
+pub const WITNESS: usize = 2;
+
+const ALL: [Scenario; 21] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -28,9 +33,10 @@ const ALL: [Scenario; 20] = [
     ("bad-block-is-compacted", &[3], bad_blocks::compacted),
     ("bad-block-is-changed", &[3], bad_blocks::changed),
     ("stalled-for-long", &[3], bad_blocks::stalled_for_long),
-    ("removal-beside-behind", &[3], removal_beside_behind),
-    ("large-packets-lost", &[3], large_packets_lost),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
+    ("latency", &[2], timing::latency),
+    ("slow-disks", &[3], timing::slow_disks),
+    ("transfer-backoff", &[3], timing::transfer_backoff),
 ];
 
 /// A simulated fault that lasts until the cluster has recovered from it: its name, and the function that applies it to a healthy cluster of
@@ -55,8 +61,16 @@ pub const LASTING: [Lasting; 13] = [
     ("slow-link", places::slow_link),
 ];
 
+/// The lasting faults with so many variants that random runs choose them more often.
+pub const OUTAGES: [Lasting; 3] = [
+    ("work-on-bad-blocks", outages::work_on_bad_blocks),
+    ("membership-beside-behind", outages::membership_beside_behind),
+    ("large-packets-lost", outages::large_packets_lost),
+];
+
 pub fn all() -> impl Iterator<Item = Scenario> {
-    ALL.into_iter().chain(LASTING.map(|(name, play)| (name, &[3][..], play)))
+    let lasting = LASTING.map(|(name, play)| (name, &[3][..], play));
+    ALL.into_iter().chain(lasting).chain(OUTAGES.map(|(name, play)| (name, ANY_SIZE, play)))
 }
 
 impl World {
@@ -100,6 +114,7 @@ impl World {
     }
 }
 
+/// self-repair.md: "When the leader is killed, writes pause for about five disk syncs".
 fn killed(world: &mut World) {
     let pause = world.median_pause(|world, at| world.hosts[at].kill(&world.net));
     assert!(pause <= 200, "{pause} ms");
@@ -122,6 +137,8 @@ fn converted(world: &mut World) {
 }
 
 /// Checks that failover stays fast when the leader loses power: the other members must not wait for their unanswered calls to it.
+///
+/// self-repair.md: "if the leader's whole machine is lost, they also wait for the election timeout".
 fn vanished(world: &mut World) {
     let pause = world.median_pause(|world, at| world.hosts[at].lose_power(&world.net));
     assert!((550..=1_100).contains(&pause), "{pause} ms");
@@ -160,35 +177,6 @@ fn removal_after_election(world: &mut World) {
     world.require_progress(successor);
 }
 
-/// Checks that a healthy member cannot be removed while the third answers heartbeats, but receives no entries.
-fn removal_beside_behind(world: &mut World) {
-    let leader = world.recover();
-    let behind = (leader + 1) % 3;
-    let healthy = world.member_id((leader + 2) % 3);
-    world.net.lock().loses_large.insert((leader, behind));
-    world.put(leader, "large", 4_000).expect("two voters commit it");
-    let removal = world.call(leader, |store| async move { store.member_remove(healthy).await });
-    let response = world.await_response(&removal, 15_000);
-    assert!(matches!(response, Some(Err(Error::Unhealthy))), "{response:?}");
-    world.require_steady_progress(leader);
-}
-
-/// Checks that no member counts as useful while the leader's entries reach nobody, and that the followers then take over.
-fn large_packets_lost(world: &mut World) {
-    let leader = world.recover();
-    let followers = [1, 2].map(|next| (leader + next) % 3);
-    let term = world.term();
-    world.net.lock().loses_large.extend(followers.map(|follower| (leader, follower)));
-    assert!(world.put(leader, "large", 4_000).is_err());
-    world.pass(8_000);
-    assert_eq!(world.term(), term, "an election came too early");
-    // On the host, because the lag is measured by its clock.
-    let health = world.call(followers[0], |store| async move { store.health() });
-    let health = world.await_response(&health, 100).expect("a response");
-    assert!(!health.members.iter().any(|member| member.is_useful()), "{health:?}");
-    world.require_steady_progress(followers[0]);
-}
-
 /// Makes the leader's port refuse connections from each follower in turn, so that the follower assumes that the leader is dead. Asserts
 /// that this starts no new term, neither at once nor after the connection is restored.
 fn refused(world: &mut World) {
@@ -204,12 +192,12 @@ fn refused(world: &mut World) {
     }
 }
 
-pub fn add_witness(world: &mut World) -> usize {
+pub fn add_witness(world: &mut World) {
     let leader = world.recover();
-    let added = world.call(leader, |store| async move { store.member_add_witness(vec![url(2, 0)]).await });
+    let added = world.call(leader, |store| async move { store.member_add_witness(vec![url(WITNESS, 0)]).await });
     world.await_response(&added, 10_000).expect("a response").expect("a witness");
     let members = (0..3).map(|at| (name(at), url(at, 0))).collect();
-    world.add_host(Bootstrap::Existing { members })
+    world.add_host(Bootstrap::Existing { members });
 }
 
 /// Checks that a learner stops after it is removed from the cluster. Its removal is hard for it to notice: a learner sends no vote
@@ -230,10 +218,9 @@ fn removed_learner(world: &mut World) {
 
 /// Checks that the cluster survives the failure of either master while the witness is far away.
 fn far_witness(world: &mut World) {
-    let witness = add_witness(world);
     for (lost, round_trip) in [(0, 130), (1, 600), (0, 600)] {
         world.calm();
-        world.net.lock().distant.insert(witness, round_trip * MILLI);
+        world.net.lock().distant.insert(WITNESS, round_trip * MILLI);
         world.pass(4_000);
         world.switch_off(lost);
         world.require_steady_progress(1 - lost);
@@ -242,10 +229,9 @@ fn far_witness(world: &mut World) {
 
 /// Checks the failover in which the witness is the only surviving member that has the newest writes.
 fn witness(world: &mut World) {
-    let witness = add_witness(world);
     for slowness in [1, 30] {
         let leader = world.recover();
-        assert_ne!(leader, witness);
+        assert_ne!(leader, WITNESS);
         let behind = 1 - leader;
         world.net.lock().blocked.insert((leader, behind));
         world.write(leader);

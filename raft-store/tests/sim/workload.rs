@@ -251,7 +251,10 @@ pub async fn watch(at: usize, store: Store, net: Net, history: Shared) {
                 let mut history = history.lock();
                 let watch = &mut history.watches[at];
                 watch.attached = false;
-                if let WatchError::Compacted { compact_revision } = error {
+                // The first watch must miss nothing. If it has met damaged history, it tries another member.
+                if let WatchError::Compacted { compact_revision } = error
+                    && at > 0
+                {
                     watch.next = compact_revision;
                 }
                 return;

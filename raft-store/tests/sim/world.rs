@@ -110,11 +110,24 @@ impl World {
                 self.hosts[poked].poke();
             }
             self.hosts[at].run(now);
+            if let Some(why) = raft_store::fault::take_exit() {
+                self.exit(at, &why);
+            }
             self.look_after(at, now);
         }
         if now.is_multiple_of(20 * MILLI) {
             self.attach_watches();
         }
+    }
+
+    /// Ends the process on host `at`, which has asked to exit. The manual allows that only at a write after a failed merge.
+    fn exit(&mut self, at: usize, why: &str) {
+        let report = format!("{} exits: {why}", name(at));
+        self.trace(&report);
+        if !self.hosts[at].tampered || !why.starts_with("writing the state") {
+            self.history.violation(report);
+        }
+        self.hosts[at].kill(&self.net);
     }
 
     /// Advances the lifecycle of the member on host `at`: starts its process or its clients when they are due, and cleans up after a

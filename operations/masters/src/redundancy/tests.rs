@@ -16,6 +16,7 @@ fn assess(voters: usize, fault: Fault) -> Redundancy {
     Redundancy::assess(&members, Duration::from_secs(6), Timestamp::MAX)
 }
 
+/// self-repair.md: "A voter is healthy if it responds, is undamaged, has a working disk, and is less than 10 s behind … count only healthy voters".
 #[test]
 fn every_fault_of_a_store_member_is_reported_and_lowers_the_clusters_failure_tolerance() {
     let cases: [(usize, Fault, usize, &str); 13] = [

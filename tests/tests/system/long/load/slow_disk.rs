@@ -8,6 +8,7 @@ use tests::{SLOW_FSYNC, binary, built, run};
 /// The number of seconds for which the test keeps each level of injected disk latency.
 const STEP: &str = "2";
 
+/// self-repair.md: "A slow disk does not cause … pauses in serializable reads".
 #[test]
 fn members_with_slow_disks_reject_no_request_and_lose_no_write() -> Result<()> {
     let xebec = binary()?;
