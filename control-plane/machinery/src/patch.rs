@@ -99,9 +99,15 @@ impl JsonPatch {
 
 /// Applies a merge patch: nulls delete, objects merge, everything else replaces. What the patch deletes or replaces is not copied, and the
 /// remaining members keep their order.
+///
+/// Unlike RFC 7386, and like upstream, it drops the null members of a list's items, unless the list replaces an object.
 pub fn apply_merge_patch(object: &Value, patch: &Value) -> Value {
-    let Value::Object(changes) = patch else {
-        return patch.clone();
+    let changes = match patch {
+        Value::Object(changes) => changes,
+        Value::Array(items) if !object.is_object() => {
+            return items.iter().map(|item| apply_merge_patch(&Value::Null, item)).collect();
+        }
+        _ => return patch.clone(),
     };
     let nothing = Map::new();
     let members = object.as_object().unwrap_or(&nothing);
@@ -130,9 +136,28 @@ mod tests {
     use super::*;
     use crate::lookup::tests::value;
 
+    fn with_lists_as_text(value: Value) -> Value {
+        match value {
+            Value::Object(members) => members.into_iter().map(|(name, one)| (name, with_lists_as_text(one))).collect(),
+            Value::Array(_) => value.to_string().into(),
+            _ => value,
+        }
+    }
+
+    #[test]
+    fn merge_patch_drops_null_members_in_a_list_unless_the_list_replaces_an_object() {
+        let list = json!([null, {"a": null, "b": [{"c": null}]}]);
+        let pruned = json!([null, {"b": [{}]}]);
+        assert_eq!(
+            apply_merge_patch(&json!({"list": [1], "object": {}}), &json!({"list": list, "object": list, "new": list})),
+            json!({"list": pruned, "object": list, "new": pruned})
+        );
+    }
+
     proptest! {
         #[test]
-        fn apply_merge_patch_gives_the_same_result_as_the_json_patch_crate(object in value(), patch in value()) {
+        fn merge_patch_without_lists_gives_the_same_result_as_the_json_patch_crate(object in value(), patch in value()) {
+            let patch = with_lists_as_text(patch);
             let mut copy = object.clone();
             json_patch::merge(&mut copy, &patch);
             prop_assert_eq!(apply_merge_patch(&object, &patch), copy);

@@ -44,6 +44,14 @@ impl RestStrategy for Job {
             spec_defaults(spec);
             template_defaults(spec);
         }
+        // Without a selector, the template still lacks the generated labels.
+        if job.field(&["spec", "selector"]).is_some() {
+            labels_of_template(job);
+        }
+    }
+
+    fn inherit_labels(&self, job: &mut Value) -> bool {
+        labels_of_template(job)
     }
 
     fn prepare_create(&self, job: &mut Value) {
@@ -171,15 +179,16 @@ fn generate_selector(job: &mut Value) {
     job.map_mut(&["spec", "selector", "matchLabels"]).entry(UID).or_insert_with(|| uid.into());
 }
 
-/// Gives a Job without labels those of its pod template, including the generated ones.
-fn labels_of_template(job: &mut Value) {
+/// Gives a Job without labels those of its pod template, including the generated ones. Returns whether it did.
+fn labels_of_template(job: &mut Value) -> bool {
     if job.labels().is_some_and(|own| !own.is_empty()) {
-        return;
+        return false;
     }
-    if let Some(labels) = job.map(&TEMPLATE_LABELS).filter(|labels| !labels.is_empty()) {
-        let labels = labels.clone();
-        job.set(&["metadata", "labels"], labels);
-    }
+    let Some(labels) = job.map(&TEMPLATE_LABELS).filter(|labels| !labels.is_empty()).cloned() else {
+        return false;
+    };
+    job.set(&["metadata", "labels"], labels);
+    true
 }
 
 /// Checks that a Job without `manualSelector` has the selector and the pod template labels that the API server generates. If `prefixed` is

@@ -22,6 +22,7 @@ pub(super) struct Pod {
 impl RestStrategy for Pod {
     fn default(&self, pod: &mut Value) {
         pod_defaults::pod(pod, self.features);
+        status::addresses(pod);
     }
 
     fn prepare_warnings(&self, pod: &Value) -> Vec<String> {

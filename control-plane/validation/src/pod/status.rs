@@ -52,7 +52,7 @@ pub(super) fn complete(pod: &mut Value, old: &Value, features: Features) {
 }
 
 /// Keeps `podIP` equal to the first of `podIPs`. If they differ, the write came from an agent that knows only `podIP`.
-fn addresses(pod: &mut Value) {
+pub(super) fn addresses(pod: &mut Value) {
     let alone = pod.text(&["status", "podIP"]).to_owned();
     let first = pod.list(&["status", "podIPs"]).first().map(|ip| ip.text(&["ip"]).to_owned());
     match first {

@@ -45,13 +45,16 @@ pub(super) async fn create_object(
         return Box::pin(create_applied(core, cx, resource, object, dry_run)).await;
     }
     let attributes = admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
-    if !core.reads_whole_object(&attributes)
-        && let Some(unparsed) = Unparsed::created(cx, resource, &mut object)
-    {
-        return admit(core, cx, resource, attributes, object, unparsed).await;
+    let has_inherited = resource.strategy().inherit_labels(&mut object);
+    let unparsed =
+        if core.reads_whole_object(&attributes) { None } else { Unparsed::created(cx, resource, &mut object) };
+    if unparsed.is_none() {
+        object = field_manager::created(cx, resource, object);
     }
-    let object = field_manager::created(cx, resource, object);
-    admit(core, cx, resource, attributes, object, Unparsed::default()).await
+    if has_inherited {
+        object.remove_field(&["metadata", "labels"]);
+    }
+    admit(core, cx, resource, attributes, object, unparsed.unwrap_or_default()).await
 }
 
 /// Creates the object that results from a server-side apply, which already has its `managedFields`.
