@@ -28,12 +28,14 @@ impl RestStrategy for Service {
     fn prepare_create(&self, service: &mut Value) {
         service.set(&["status"], json!({"loadBalancer": {}}));
         mirror_cluster_ip(service, None);
+        drop_internal_policy(service);
     }
 
     fn prepare_update(&self, service: &mut Value, old: &Value) {
         keep_allocated(service, old);
         mirror_cluster_ip(service, Some(old));
         drop_unused(service, old);
+        drop_internal_policy(service);
     }
 
     /// Validates a new Service. If its cluster IPs are invalid, only those errors are reported, because upstream allocates them first.
@@ -63,6 +65,14 @@ impl RestStrategy for Service {
 
     fn status_warnings(&self, service: &Value) -> Vec<String> {
         entry_point_warnings(service)
+    }
+}
+
+/// Removes the `internalTrafficPolicy` of an `ExternalName` Service, which upstream hides in responses. An invalid one is left to validation.
+fn drop_internal_policy(service: &mut Value) {
+    let path = ["spec", "internalTrafficPolicy"];
+    if !has_address(service) && matches!(service.text(&path), "Cluster" | "Local") {
+        service.remove_field(&path);
     }
 }
 

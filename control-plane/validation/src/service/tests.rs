@@ -117,7 +117,7 @@ fn changing_the_service_type_drops_the_fields_of_the_old_type() {
     Service.prepare_update(&mut alias, &old);
     assert_eq!(
         alias["spec"],
-        json!({"type": "ExternalName", "externalName": "a.example", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
+        json!({"type": "ExternalName", "externalName": "a.example", "sessionAffinity": "None",
             "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]})
     );
 }
