@@ -1,5 +1,6 @@
 //! Routes each change of a pod to the queue of the owner that must be reconciled.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use api_client::{Change, Informer, Kind, ObjectKey, SelectorIndex};
@@ -32,8 +33,15 @@ pub(crate) fn owned_and_orphans<O: Kind, K: Kind>(
     owner: &O,
     selector: &Selector,
 ) -> Vec<Arc<K>> {
+    // Orphans first: an object whose adoption arrives between the two reads must not be missed by both.
+    let mut orphans = orphans(dependents, Meta::namespace(owner), selector);
     let mut all = dependents.by_owner(Meta::uid(owner));
-    all.extend(orphans(dependents, Meta::namespace(owner), selector));
+    if !orphans.is_empty() {
+        // Such an object is in both lists, and so is an orphan that names the owner without `controller`.
+        let owned: HashSet<&str> = all.iter().map(|object| Meta::uid(object.as_ref())).collect();
+        orphans.retain(|orphan| !owned.contains(Meta::uid(orphan.as_ref())));
+    }
+    all.extend(orphans);
     all
 }
 

@@ -88,3 +88,23 @@ async fn a_recreated_deployment_adopts_its_replica_set() {
     let deployment = json!({"metadata": {"name": "web"}, "spec": spec});
     survive::<Deployment, ReplicaSet>(deployment, settled, false).await;
 }
+
+#[tokio::test]
+async fn orphan_that_still_names_its_owner_is_adopted_only_once() {
+    let cluster = Cluster::start().await;
+    let spec = json!({"replicas": 0, "selector": selector("web"), "template": template("web", "one")});
+    cluster.create_in::<Deployment>("default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    cluster.eventually_count::<ReplicaSet>("default", 1).await;
+    let before = cluster.list::<ReplicaSet>("default").await.remove(0).metadata;
+    let name = before.name.as_deref().expect("a name");
+    let mut references = json!(before.owner_references);
+    references[0]["controller"] = false.into();
+    cluster.merge::<ReplicaSet>("default", name, json!({"metadata": {"ownerReferences": references}})).await;
+    let is_adopted = |set: &ReplicaSet| set.metadata.owner_references == before.owner_references;
+    cluster.eventually("default", name, is_adopted).await;
+    // This change reaches the set only after the reconciliation that adopted it has ended.
+    cluster.merge::<Deployment>("default", "web", json!({"spec": {"minReadySeconds": 1}})).await;
+    let after = cluster.eventually("default", name, |set: &ReplicaSet| json!(set.spec)["minReadySeconds"] == 1).await;
+    assert_eq!(after.metadata.annotations, before.annotations);
+    cluster.stop().await;
+}
