@@ -27,7 +27,8 @@ fn passes(program: impl AsRef<OsStr>, libraries: &str, arguments: &str) -> Resul
         .env("ANSIBLE_REMOTE_TMP", home.path())
         .env("LC_ALL", "C.UTF-8")
         .env("no_proxy", "*")
-        .env("PYTHONPATH", installed.join(libraries))
+        .env("PYTHONPATH", std::env::join_paths([installed.join(libraries), repository().join("tests/testbed")])?)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("NODE_PATH", installed.join(libraries))
         .env("KUBECONFIG", cluster.kubeconfig());
     print!("{}", run(&mut command, "")?.ok()?);

@@ -3,11 +3,10 @@
 import http.client
 import json
 import threading
-import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from testbed import TIMEOUT_SECONDS, Api, Json
+from testbed import TIMEOUT_SECONDS, Api, Json, within
 
 RETRY_SECONDS = 120
 
@@ -38,23 +37,26 @@ class Client:
 
     def __call__(self, method: str, path: str, body: Json = None, media_type: str = "application/json") -> Json:
         """Returns the body of a success. It repeats the request while the server or its store is unavailable."""
-        deadline, is_repeated = time.monotonic() + RETRY_SECONDS, False
-        while True:
+        attempts: list[tuple[int, Json]] = []
+        unavailable = (0, 503, 504) if path.endswith("/eviction") else (0, 429, 500, 503, 504)
+
+        def is_answered() -> bool:
             try:
-                code, response, _ = self.send(method, path, body, {"Content-Type": media_type})
+                attempts.append(self.send(method, path, body, {"Content-Type": media_type})[:2])
             except (OSError, http.client.HTTPException) as error:
-                code, response = 0, repr(error)
-            if 200 <= code < 300:
-                return response
-            # The attempt that seemed to fail has taken effect.
-            if is_repeated and (method, code) == ("POST", 409):
-                return self("GET", f"{path}/{body['metadata']['name']}")
-            if is_repeated and (method, code) == ("DELETE", 404):
-                return None
-            is_repeated = code in (0, 503, 504) or code in (429, 500) and not path.endswith("/eviction")
-            if not is_repeated or time.monotonic() > deadline:
-                raise FailedError(f"{method} {path}: {code} {str(response)[:500]}", code)
-            time.sleep(0.2)
+                attempts.append((0, repr(error)))
+            return attempts[-1][0] not in unavailable
+
+        within(RETRY_SECONDS, is_answered)
+        code, response = attempts[-1]
+        if 200 <= code < 300:
+            return response
+        # An attempt that seemed to fail has taken effect.
+        if len(attempts) > 1 and (method, code) == ("POST", 409):
+            return self("GET", f"{path}/{body['metadata']['name']}")
+        if len(attempts) > 1 and (method, code) == ("DELETE", 404):
+            return None
+        raise FailedError(f"{method} {path}: {code} {str(response)[:500]}", code)
 
     def watch(self, path: str) -> http.client.HTTPResponse:
         """The events of a watch, one on each line. `path` has the query."""

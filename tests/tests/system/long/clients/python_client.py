@@ -4,11 +4,11 @@ import hashlib
 import json
 import os
 import re
-import time
 import unittest
 from typing import Any
 
 import kubernetes
+from testbed import within
 
 kubernetes.config.load_kube_config()
 client = kubernetes.client
@@ -25,10 +25,13 @@ def execute(script: str, **options: bool) -> Any:
 
 
 def wait_for(stream: Any, text: str) -> None:
-    seen, end = "", time.monotonic() + TIMEOUT
-    while text not in seen:
-        assert time.monotonic() < end, seen
-        seen += stream.read_stdout(timeout=1)
+    seen: list[str] = []
+
+    def has_arrived() -> bool:
+        seen.append(stream.read_stdout(timeout=1))
+        return text in "".join(seen)
+
+    assert within(TIMEOUT, has_arrived, pause=0), seen
 
 
 class Streams(unittest.TestCase):

@@ -5,7 +5,7 @@ import json
 import time
 
 from comparison import Outcomes
-from testbed import TIMEOUT_SECONDS, Json
+from testbed import TIMEOUT_SECONDS, Json, within
 
 from ..client import FailedError
 from .objects import Look, plain
@@ -46,14 +46,18 @@ class Observer:
     def wait(self, look: Look, seconds: float = 30) -> Json:
         """Returns the first true value, or the last one when the time is over. A loaded machine gets more time."""
         start = self.world.now()
-        while True:
+        found: Json = None
+
+        def is_over() -> bool:
+            nonlocal found
             try:
                 found = look()
             except MISSING:
                 found = None
-            if found or self.has_passed(start, seconds, 3 * seconds) or self.has_passed(start, TIMEOUT_SECONDS, 0):
-                return found
-            time.sleep(0.1)
+            return bool(found) or self.has_passed(start, seconds, 3 * seconds)
+
+        within(TIMEOUT_SECONDS, is_over, pause=0.1)
+        return found
 
     def quiet(self, seconds: float = 0) -> None:
         """Waits until nothing of the scenario has changed for some rounds and seconds."""

@@ -5,15 +5,17 @@ from __future__ import annotations
 import http.client
 import itertools
 import json
+import math
 import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
-from testbed import Json, wait
+from testbed import Json, wait, within
 
 from ..client import FailedError
 from ..plane import ControlPlane
@@ -69,14 +71,14 @@ class World:
                 patch = {"spec": {"minReadySeconds": self.rounds + 1}}
                 patched = self.api("PATCH", path("ReplicaSet", "default", "canary"), patch, "application/merge-patch+json")
                 time.sleep(ROUND_PAUSE_SECONDS)
-                while not self.has_ended and self.observed_generation() < patched["metadata"]["generation"]:
-                    time.sleep(0.05)
+                within(math.inf, partial(self.is_round_over, patched["metadata"]["generation"]), pause=0.05)
                 with self.ticked:
                     self.rounds += 1
                     self.ticked.notify_all()
 
-    def observed_generation(self) -> int:
-        return int(self.cache["ReplicaSet"]["default"].get("canary", {}).get("status", {}).get("observedGeneration", 0))
+    def is_round_over(self, generation: int) -> bool:
+        status = self.cache["ReplicaSet"]["default"].get("canary", {}).get("status", {})
+        return self.has_ended or int(status.get("observedGeneration", 0)) >= generation
 
     def next_round(self) -> None:
         with self.ticked:
