@@ -29,6 +29,12 @@ DIFFERENCES: list[Difference] = [
         source="pkg/scheduler/framework/preemption/executor.go: PreemptPod cancels the binding of a pod in PreBind",
     ),
     Difference(
+        "^requeue-for-affinity/hostile-deleted$",
+        "null",
+        '"n1"',
+        source="pkg/scheduler/framework/plugins/interpodaffinity/plugin.go: the anti-affinity of a deleted pod wakes those that it matches",
+    ),
+    Difference(
         "^nomination-while-a-volume-is-made/waiting",
         r'"db": \[null',
         '"db": ["n1"',

@@ -19,6 +19,7 @@ NAMESPACED = {
     "discovery.k8s.io/v1": "EndpointSlice",
     "coordination.k8s.io/v1": "Lease",
     "storage.k8s.io/v1": "CSIStorageCapacity",
+    "resource.k8s.io/v1": "ResourceClaim ResourceClaimTemplate",
 }
 CLUSTER_WIDE = {
     "v1": "Node Namespace PersistentVolume",
@@ -27,6 +28,9 @@ CLUSTER_WIDE = {
     "apiregistration.k8s.io/v1": "APIService",
     "apiextensions.k8s.io/v1": "CustomResourceDefinition",
     "node.k8s.io/v1": "RuntimeClass",
+    "resource.k8s.io/v1": "DeviceClass ResourceSlice",
+    "networking.k8s.io/v1": "ServiceCIDR",
+    "certificates.k8s.io/v1": "CertificateSigningRequest",
     "admissionregistration.k8s.io/v1": "ValidatingAdmissionPolicy ValidatingAdmissionPolicyBinding",
 }
 # The API version of each kind. Scenarios add their custom kinds, which are namespaced.
