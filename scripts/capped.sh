@@ -2,12 +2,38 @@
 # capped.sh NAME BYTES PIDS COMMAND...: runs a command in new cgroups with limits on memory and processes, which it sees as the root,
 # as in a container. It has a mount namespace of its own. For tests of eviction; only inside scripts/sandbox.sh.
 # capped.sh --remove NAME: kills all that runs in those cgroups, and removes them.
+# capped.sh --memory NAME BYTES PID: limits the memory that a running process and its new children take from now on.
+# capped.sh --lift NAME: ends that limit, and leaves the processes running.
 set -euo pipefail
 
 [[ -n ${XEBEC_SANDBOX-} ]] || { echo "error: run $0 through scripts/sandbox.sh" >&2; exit 2; }
 hierarchies=$(awk '$3 ~ /^cgroup/ && $2 ~ /^\/sys\/fs\/cgroup/ {print $3, $2, $4}' /proc/mounts)
 
+if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+    memory=/sys/fs/cgroup uncapped=/sys/fs/cgroup/init memory_limit=memory.max swap_limit=memory.swap.max
+else
+    memory=/sys/fs/cgroup/memory uncapped=$memory memory_limit=memory.limit_in_bytes swap_limit=memory.swappiness
+fi
+
 case ${1-} in
+--memory)
+    own=$memory/${2:?the name is missing}
+    mkdir -p "$own"
+    echo "$3" >"$own/$memory_limit"
+    [ ! -e "$own/$swap_limit" ] || echo 0 >"$own/$swap_limit"
+    echo "$4" >"$own/cgroup.procs"
+    ;;
+--lift)
+    own=$memory/${2:?the name is missing}
+    for ((try = 0; try < 300; try++)); do
+        # A process may end, or start another, meanwhile.
+        for pid in $(<"$own/cgroup.procs"); do echo "$pid" 2>/dev/null >"$uncapped/cgroup.procs" || true; done
+        ! rmdir "$own" 2>/dev/null || exit 0
+        sleep 0.1
+    done
+    echo "error: the cgroup $2 is still in use" >&2
+    exit 1
+    ;;
 --remove)
     cgroups=()
     while read -r _ point _; do cgroups+=("$point/${2:?the name is missing}"); done <<<"$hierarchies"
@@ -36,7 +62,7 @@ case ${1-} in
     exec "${@:2}"
     ;;
 '' | -*)
-    echo "usage: $0 NAME BYTES PIDS COMMAND... | --remove NAME" >&2
+    echo "usage: $0 NAME BYTES PIDS COMMAND... | --remove NAME | --memory NAME BYTES PID | --lift NAME" >&2
     exit 2
     ;;
 *)
@@ -45,7 +71,7 @@ case ${1-} in
         own=$point/$1
         mkdir "$own"
         [[ $type != cgroup || ! -e $point/cpuset.cpus ]] || cp "$point"/cpuset.{cpus,mems} "$own"
-        for limit in "memory.limit_in_bytes $2" "memory.max $2" "pids.max $3"; do
+        for limit in "$memory_limit $2" "pids.max $3"; do
             [ -e "$own/${limit% *}" ] || continue
             echo "${limit#* }" >"$own/${limit% *}"
             limits=$((limits + 1))

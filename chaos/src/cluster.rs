@@ -40,8 +40,6 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// Raft log and start.
 const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The time that the fault `delay` adds to a network round trip between members.
-const FAULT_ROUND_TRIP: Duration = Duration::from_millis(200);
 /// The delay before a member whose process has exited by itself is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
@@ -161,7 +159,7 @@ impl Cluster {
             additions: 0,
             kubeconfig: None,
         };
-        cluster.set_round_trips(&[])?;
+        cluster.set_round_trips(&[], Duration::ZERO)?;
         match setting.level {
             Level::Store => cluster.bootstrap_stores().await?,
             _ => cluster.bootstrap_masters().await?,
@@ -182,13 +180,15 @@ impl Cluster {
         self.network.hosts[number].address
     }
 
-    /// Sets the network round-trip time between members to the configured value, and to a longer one for the `delayed` members. Traffic
-    /// with clients and nodes is not delayed.
-    pub fn set_round_trips(&mut self, delayed: &[usize]) -> Result<()> {
-        let hosts: Vec<_> = self.network.hosts[..self.members.len()].iter().collect();
+    /// Sets the network round-trip time between members to the configured value, and adds `delay` for the `delayed` hosts. A delayed
+    /// member is far from the other members, and a delayed node from all members and nodes. Traffic with clients is not delayed.
+    pub fn set_round_trips(&mut self, delayed: &[usize], delay: Duration) -> Result<()> {
+        let members = self.members.len();
+        let hosts: Vec<_> = self.network.hosts[..members + self.agents.len()].iter().collect();
         self.delays.set(&hosts, |a, b| {
-            let is_delayed = delayed.contains(&a) || delayed.contains(&b);
-            self.setting.round_trip + FAULT_ROUND_TRIP * is_delayed.into()
+            let are_members = a.max(b) < members;
+            let is_delayed = [a, b].iter().any(|end| delayed.contains(end) && (are_members || *end >= members));
+            self.setting.round_trip * are_members.into() + delay * is_delayed.into()
         })
     }
 

@@ -6,6 +6,7 @@ mod links;
 mod on_node;
 mod partial;
 mod schedule;
+mod stalls;
 mod symptoms;
 mod witness;
 
@@ -55,6 +56,9 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::NodeFullDisk, "node-full-disk"),
     (Kind::NodeFullInodes, "node-full-inodes"),
     (Kind::NodeClock, "node-clock"),
+    (Kind::HungMount, "hung-mount"),
+    (Kind::SlowLink, "slow-link"),
+    (Kind::MemoryCap, "memory-cap"),
     (Kind::HogEmptyDir, "hog-empty-dir"),
     (Kind::HogLayer, "hog-layer"),
     (Kind::HogLogs, "hog-logs"),
@@ -146,6 +150,12 @@ pub enum Kind {
     NodeFullInodes,
     /// A node's clock is stepped, and later stepped back.
     NodeClock,
+    /// A mount on a pod's emptyDir hangs.
+    HungMount,
+    /// A node's round trip to all other machines takes seconds.
+    SlowLink,
+    /// A master can take only a little more memory, so the kernel drops its page cache or kills it.
+    MemoryCap,
     /// A pod fills its emptyDir. Like all `Hog` faults, this targets a small node that joins the cluster for the fault.
     HogEmptyDir,
     /// A pod fills its container's writable layer.
@@ -210,7 +220,7 @@ impl Kind {
             | Self::NodeClock => Some(Target::Node),
             Self::Restore => Some(Target::Random),
             Self::Provision | Self::WitnessAhead => Some(Target::Leader),
-            _ => (self.is_hog() || self.is_partial()).then_some(Target::Node),
+            _ => (self.is_hog() || self.is_partial() || self.is_stall()).then_some(Target::Node),
         }
     }
 }

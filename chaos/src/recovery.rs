@@ -40,6 +40,9 @@ pub async fn start(cluster: &Cluster) -> Result<()> {
     let mut template = pod(PEERS);
     // Their mounts would count as left over at the end.
     template["spec"]["automountServiceAccountToken"] = false.into();
+    // For the fault `hung-mount`.
+    template["spec"]["volumes"] = json!([{"name": "bucket", "emptyDir": {"sizeLimit": "1Mi"}}]);
+    template["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "bucket", "mountPath": "/bucket"}]);
     let daemon_set = json!({
         "metadata": {"name": PEERS},
         "spec": {"selector": {"matchLabels": {"app": PEERS}}, "template": template},

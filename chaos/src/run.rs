@@ -298,6 +298,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         clock_offset: clock_offset.is_file(),
         small_disk: root,
         delay: root && !args.loopback && can_delay(),
+        fuse: std::fs::File::open("/dev/fuse").is_ok(),
         nodes: args.level == Level::Nodes,
         witness: args.witness,
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
-use testbed::{Disk, Preload, Process};
+use testbed::{Disk, MemoryCap, Preload, Process};
 use tokio::process::Command;
 
 /// A cluster member: its process, and the settings that it is started with.
@@ -21,11 +21,20 @@ pub struct Member {
     /// Whether the member has been upgraded to the newer Xebec binary, in a run that has one.
     pub upgraded: bool,
     process: Option<Process>,
+    memory_cap: Option<MemoryCap>,
 }
 
 impl Member {
     pub fn new(name: String, folder: PathBuf) -> Self {
-        Self { name, folder, arguments: Vec::new(), environment: Vec::new(), upgraded: false, process: None }
+        Self {
+            name,
+            folder,
+            arguments: Vec::new(),
+            environment: Vec::new(),
+            upgraded: false,
+            process: None,
+            memory_cap: None,
+        }
     }
 
     pub fn data(&self) -> PathBuf {
@@ -65,6 +74,21 @@ impl Member {
     /// Sends a signal to the member's process. Does nothing if the process has exited, or was killed by another fault.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         self.process.iter().try_for_each(|one| one.send(signal))
+    }
+
+    /// Limits the memory that the member's process takes from now on. Does nothing if the process has exited.
+    pub fn cap_memory(&mut self, bytes: u64) -> Result<()> {
+        if self.runs()? {
+            self.memory_cap = self.process.as_ref().map(|process| MemoryCap::on(process, bytes)).transpose()?;
+        }
+        Ok(())
+    }
+
+    pub fn lift_memory_cap(&mut self) -> Result<()> {
+        if self.memory_cap.take().is_some() && !self.runs()? {
+            println!("        {} has ended under its cap on memory", self.name);
+        }
+        Ok(())
     }
 
     /// Returns whether the member's process was started and has not exited.

@@ -11,14 +11,18 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, hogs, on_node, partial, symptoms, witness};
+use super::{Kind, Step, Strike, Target, hogs, on_node, partial, stalls, symptoms, witness};
 use crate::cluster::{Cluster, Level, ask};
-use crate::history::Exhaustion;
+use crate::history::{Exhaustion, Recovery};
 use crate::observe::{FaultRecord, Observed};
 use crate::{recovery, volumes};
 
 /// The possible delays that [`Kind::SlowFsync`] adds to each fsync, in milliseconds.
 const DELAYS_MS: [u64; 3] = [50, 200, 1000];
+/// The time that [`Kind::Delay`] adds to a network round trip between members.
+const ROUND_TRIP: Duration = Duration::from_millis(200);
+/// The possible amounts of further memory that [`Kind::MemoryCap`] leaves a master, in bytes.
+const MEMORY_BYTES: [u64; 3] = [256 << 10, 2 << 20, 16 << 20];
 /// The possible clock offsets of [`Kind::Clock`], in seconds. Certificates and leases must tolerate them.
 const CLOCK_SECONDS: [i64; 5] = [-60, -3, 3, 60, 3600];
 /// The possible clock offsets in a cluster with nodes, in seconds. They are as large as on a machine without a clock battery, and reach
@@ -39,6 +43,7 @@ pub struct Needs {
     pub clock_offset: bool,
     pub small_disk: bool,
     pub delay: bool,
+    pub fuse: bool,
     /// Whether nodes with real containers are required.
     pub nodes: bool,
     pub witness: bool,
@@ -57,6 +62,8 @@ impl Kind {
                 (has.slow_fsync, "needs the library slow-fsync beside this program (cargo build -p slow-fsync)")
             }
             _ if self.needs_nodes() && !has.nodes => (false, "needs nodes (--level nodes)"),
+            Self::SlowLink => (has.delay, "needs TUN devices"),
+            Self::HungMount => (has.fuse, "needs FUSE"),
             Self::Clock | Self::NodeClock => {
                 (has.clock_offset, "needs the library clock-offset beside this program (cargo build -p clock-offset)")
             }
@@ -67,7 +74,8 @@ impl Kind {
     }
 
     fn needs_nodes(self) -> bool {
-        matches!(self, Self::Provision | Self::FullInodes | Self::Restore) || self.target() == Some(Target::Node)
+        matches!(self, Self::Provision | Self::FullInodes | Self::Restore | Self::MemoryCap)
+            || self.target() == Some(Target::Node)
     }
 }
 
@@ -85,7 +93,8 @@ impl Nemesis {
             let planned = self.start + step.at + late;
             // A restore undoes all that is under way, which no node could be blamed for. The node of a hog has to join.
             let mut kinds = step.strikes.iter().map(|one| one.kind);
-            let needs_calm = kinds.any(|kind| kind == Kind::Restore || kind.is_hog() || kind.is_partial());
+            let needs_calm =
+                kinds.any(|kind| kind == Kind::Restore || kind.is_hog() || kind.is_partial() || kind.is_stall());
             if unchecked == STEPS_BETWEEN_RECOVERIES || needs_calm && unchecked > 0 {
                 unchecked = 0;
                 if !self.recovers(cluster).await? {
@@ -117,10 +126,14 @@ impl Nemesis {
         }
         let at = self.observed.borrow().healed;
         let recovery = recovery::wait(cluster, self.start, at).await?;
-        println!("{:6.1} s: {recovery}", at.as_secs_f64());
         let recovered = recovery.failure.is_none();
-        self.observed.borrow_mut().recoveries.push(recovery);
+        self.record(recovery);
         Ok(recovered)
+    }
+
+    fn record(&self, recovery: Recovery) {
+        println!("{:6.1} s: {recovery}", recovery.at.as_secs_f64());
+        self.observed.borrow_mut().recoveries.push(recovery);
     }
 
     /// Prints and records a fault that began at `from` and has just ended.
@@ -216,7 +229,13 @@ impl Nemesis {
             Kind::Isolate | Kind::CutOff | Kind::OneWay | Kind::Bridge | Kind::Loss => {
                 cut(cluster, strike.kind, targets, drops)
             }
-            Kind::Delay => cluster.set_round_trips(targets),
+            Kind::Delay => cluster.set_round_trips(targets, ROUND_TRIP),
+            Kind::HungMount => stalls::hang_mount(cluster, targets[0], self.start).await.map(|seen| self.record(seen)),
+            Kind::SlowLink => stalls::slow_link(cluster, targets[0], self.start).await.map(|seen| self.record(seen)),
+            Kind::MemoryCap => {
+                let bytes = *random.clone().pick(&MEMORY_BYTES);
+                targets.iter().try_for_each(|target| cluster.members[*target].cap_memory(bytes))
+            }
             Kind::Provision => {
                 let name = format!("provision-{}", random.clone().below(1_000_000));
                 // A cluster that is still busy with the last fault may make none in time.
@@ -310,12 +329,13 @@ async fn restore(cluster: &mut Cluster, master: usize, until: Instant) -> Result
 
 /// Reverts all faults, so that every member runs, reaches the others and has a working disk.
 pub async fn heal(cluster: &mut Cluster) -> Result<()> {
-    cluster.set_round_trips(&[])?;
+    cluster.set_round_trips(&[], Duration::ZERO)?;
     let mut was_full = false;
     for number in 0..cluster.members.len() {
         if cluster.network.has_links() {
             cluster.network.hosts[number].set_losses(&[])?;
         }
+        cluster.members[number].lift_memory_cap()?;
         cluster.members[number].signal(Signal::SIGCONT)?;
         cluster.members[number].preload().reset()?;
         was_full |= cluster.members[number].disk().empty();

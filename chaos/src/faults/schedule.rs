@@ -71,6 +71,7 @@ fn changes_processes(kind: Kind) -> bool {
         Kind::Members | Kind::RollingRestart | Kind::All | Kind::Provision | Kind::Restore | Kind::WitnessAhead
     ) || kind.is_hog()
         || kind.is_partial()
+        || kind.is_stall()
 }
 
 fn strike(kind: Kind, random: &mut Random) -> Strike {

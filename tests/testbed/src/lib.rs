@@ -10,7 +10,7 @@
 //! | one master in the test's own network | [`Cluster`] |
 //! | members of the store or of etcd, with etcdctl | [`StoreProcess`], [`StoreCluster`] |
 //! | servers whose disk and CPU time a benchmark measures | [`Loopback`] |
-//! | one fault, for a cluster that is put together elsewhere | [`Host::set_losses`], [`Delays`], [`Disk`], [`Preload`] |
+//! | one fault, for a cluster that is put together elsewhere | [`Host::set_losses`], [`Delays`], [`Disk`], [`Preload`], [`MemoryCap`], [`HungMount`] |
 
 mod background;
 mod cluster;
@@ -43,7 +43,9 @@ pub use cluster::Cluster;
 pub use command::{Output, contains, output, output_async, run};
 pub use detached::{Detached, Setup};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5};
-pub use faults::{CLOCK_OFFSET, Delays, Disk, Fault, PacketLoss, Preload, Resource, SLOW_FSYNC, can_delay};
+pub use faults::{
+    CLOCK_OFFSET, Delays, Disk, Fault, MemoryCap, PacketLoss, Preload, Resource, SLOW_FSYNC, can_delay, hang_empty_dirs,
+};
 pub use files::{
     beside, binary, built, cache, containerd_1_7, example_images, from_conda, provide_images, python, python_clients,
     repository, script,

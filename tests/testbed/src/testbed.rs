@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
+use testbed_core::HungMount;
 
-use crate::faults::{Delays, Fault, PacketLoss, Resource};
+use crate::faults::{Delays, Fault, MemoryCap, PacketLoss, Resource, hang_empty_dirs};
 use crate::flags::{NO_DISK_EVICTION, api_url};
 use crate::machine::Machine;
 use crate::network::Network;
@@ -19,14 +20,22 @@ pub struct Testbed {
     /// The faults that are in effect, each with the index of its machine.
     faults: Vec<(usize, Fault)>,
     delays: Delays,
+    hung_mounts: Vec<HungMount>,
+    memory_caps: Vec<MemoryCap>,
     pub network: Network,
 }
 
 impl Testbed {
     /// Starts the machines of `plan`, and returns when all masters vote and all nodes are Ready.
     pub fn start(plan: &Plan) -> Result<Self> {
-        let mut testbed =
-            Self { machines: Vec::new(), faults: Vec::new(), delays: Delays::default(), network: Network::new()? };
+        let mut testbed = Self {
+            machines: Vec::new(),
+            faults: Vec::new(),
+            delays: Delays::default(),
+            hung_mounts: Vec::new(),
+            memory_caps: Vec::new(),
+            network: Network::new()?,
+        };
         for planned in plan.machines() {
             testbed.add(plan, &planned)?;
         }
@@ -71,6 +80,14 @@ impl Testbed {
                 machine.disk().fill(Resource::Bytes);
                 Ok(())
             }
+            Fault::HungMount => {
+                self.hung_mounts.extend(hang_empty_dirs(machine.data_dir())?);
+                Ok(())
+            }
+            Fault::MemoryCap { bytes } => {
+                self.memory_caps.push(MemoryCap::on(machine.process.as_ref().context("not running")?, bytes)?);
+                Ok(())
+            }
             Fault::ClockJump { seconds } => machine.preload().set_clock(seconds),
             Fault::Pause => {
                 let process = machine.process.as_ref().context("not running")?;
@@ -97,6 +114,8 @@ impl Testbed {
 
     fn end_faults(&mut self) -> Result<()> {
         self.faults.clear();
+        self.hung_mounts.clear();
+        self.memory_caps.clear();
         self.update_links()?;
         for machine in &self.machines {
             machine.preload().reset()?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::{Cluster, HungMount, Kubectl, contains, eventually};
+use tests::{Cluster, HungMount, Kubectl, contains, eventually, hang_empty_dirs};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -49,7 +49,7 @@ fn hung_mounts_stop_neither_statistics_nor_eviction_nor_other_volumes_nor_the_ex
     kubectl.run("wait --for=condition=Ready pod/uploader --timeout=90s")?;
     let uid = kubectl.run("get pod uploader -o jsonpath={.metadata.uid}")?;
     let pod_dir = cluster.data_dir().join("agent/kubelet/pods").join(uid);
-    let _bucket = HungMount::at(&pod_dir.join("volumes/kubernetes.io~empty-dir/scratch"))?;
+    let _bucket = hang_empty_dirs(cluster.data_dir())?;
     let _share = HungMount::at(share.path())?;
     create(&kubectl, "writer", "head -c 2000000 /dev/zero >/scratch/file", &[limited])?;
 

@@ -1,5 +1,6 @@
 //! Tests that each kind of fault that the testbed can inject takes effect, and that the effect ends when the fault is removed.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -9,6 +10,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const LATE: Duration = Duration::from_millis(500);
 /// The index of the master into which faults are injected. Both masters of the test cluster vote, so every write needs this master.
 const VICTIM: usize = 1;
+/// A volume's directory below the data directory, as a node would make it.
+const EMPTY_DIR: &str = "agent/kubelet/pods/uid/volumes/kubernetes.io~empty-dir/scratch";
 
 /// Requests `/livez` of the master `VICTIM` with curl on the other master, and returns the response with its headers.
 fn call(testbed: &Testbed) -> Result<String> {
@@ -38,6 +41,11 @@ fn shows(testbed: &mut Testbed, fault: Fault) -> Result<bool> {
             let _ = std::fs::remove_file(file);
             written.is_err()
         }
+        Fault::HungMount => {
+            let volume = testbed.machines[VICTIM].data_dir().join(EMPTY_DIR);
+            !Command::new("timeout").args(["5", "ls"]).arg(volume).status()?.success()
+        }
+        Fault::MemoryCap { .. } => call(testbed).is_err() || write(testbed).is_err(),
         Fault::ClockJump { seconds } => {
             let ahead = write(testbed)?.as_second() - jiff::Timestamp::now().as_second();
             ahead > seconds / 2
@@ -48,12 +56,15 @@ fn shows(testbed: &mut Testbed, fault: Fault) -> Result<bool> {
 #[test]
 fn each_fault_that_the_testbed_injects_takes_effect_and_ends_when_it_is_removed() -> Result<()> {
     let mut testbed = Testbed::start(&Plan::new(2, 1))?;
+    std::fs::create_dir_all(testbed.machines[VICTIM].data_dir().join(EMPTY_DIR))?;
     for fault in [
         Fault::Partition,
         Fault::Loss { percent: 100 },
         Fault::Delay(LATE),
         Fault::SlowDisk(LATE),
         Fault::FullDisk,
+        Fault::HungMount,
+        Fault::MemoryCap { bytes: 0 },
         Fault::ClockJump { seconds: 600 },
         Fault::Pause,
         Fault::Kill,
