@@ -1,9 +1,10 @@
 """A memory cgroup below that of the sandbox, with cgroup v1 or v2."""
 
-import tempfile
+import uuid
 from pathlib import Path
 
 ROOT = Path("/sys/fs/cgroup")
+CAPPED = Path(__file__).resolve().parents[2] / "scripts/capped.sh"
 
 
 class MemoryCgroup:
@@ -11,14 +12,12 @@ class MemoryCgroup:
 
     def __init__(self, megabytes: int) -> None:
         self.is_v2 = (ROOT / "cgroup.controllers").exists()
-        self.path = Path(tempfile.mkdtemp(prefix="master-", dir=ROOT if self.is_v2 else ROOT / "memory"))
-        (self.path / ("memory.max" if self.is_v2 else "memory.limit_in_bytes")).write_text(str(megabytes << 20))
-        if (swap := self.path / ("memory.swap.max" if self.is_v2 else "memory.swappiness")).exists():
-            swap.write_text("0")
+        self.path = (ROOT if self.is_v2 else ROOT / "memory") / f"master-{uuid.uuid4()}"
+        self.limit_bytes = megabytes << 20
 
     def wrapper(self) -> list[str]:
-        """The words before a command that is to run in it."""
-        return ["sh", "-c", 'echo $$ >"$0" && exec "$@"', str(self.path / "cgroup.procs")]
+        """The words before a command that is to run in it. The first such command creates it."""
+        return ["sh", "-c", f'"$0" --memory {self.path.name} {self.limit_bytes} $$ && exec "$@"', str(CAPPED)]
 
     def numbers(self, file: str) -> dict[str, int]:
         return {name: int(value) for name, value in map(str.split, (self.path / file).read_text().splitlines())}

@@ -106,10 +106,12 @@ def writable_kinds(tenant: Client, namespace: str) -> Iterator[Kind]:
         prefix = f"/apis/{group}/{version}" if group else "/api/v1"
         definitions = None
         for resource in tenant.must("GET", prefix)["resources"]:
+            if not (resource["namespaced"] and "watch" in resource["verbs"]):
+                continue
             attributes = {"namespace": namespace, "verb": "create", "group": group, "resource": resource["name"]}
             review = {"spec": {"resourceAttributes": attributes}}
             allowed = tenant.must("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)["status"]["allowed"]
-            if not (allowed and "watch" in resource["verbs"]):
+            if not allowed:
                 continue
             definitions = definitions or tenant.must("GET", f"/openapi/v3{prefix}")["components"]["schemas"]
             name = next(name for name in definitions if name.endswith(f".{version}.{resource['kind']}"))

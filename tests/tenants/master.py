@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+import manual
 import testbed
 from cgroup import MemoryCgroup
 from testbed import ADDRESS, Api, Json, Testbed
@@ -74,13 +75,29 @@ class Master:
         flags = ["--server-flag=--node-name=node", "--server-flag=--eviction-hard=memory.available<100Mi"]
         # The examples have valid values for the fields of this version.
         flags.append("--server-flag=--kubernetes-version=1.36")
-        self.testbed.up(program, f"--address={ADDRESS}", "--masters-run-pods", f"--images={images}", *flags, wrapper=self.cgroup.wrapper())
-        self.pid, self.kubeconfig = self.testbed.pid(NAME), self.testbed.kubeconfig()
-        self.log = (self.testbed.logs / f"{NAME}.log").open(errors="replace")
-        self.proc = Path(f"/proc/{self.pid}")
-        self.admin = Client(self.kubeconfig)
+        admission = self.testbed.directory / "admission.yaml"
+        admission.write_text(manual.ADMISSION_CONFIGURATION)
+        flags.append(f"--server-flag=--enable-admission-plugins={manual.PLUGINS}")
+        flags.append(f"--server-flag=--admission-control-config-file={admission}")
+        self.program = program
+        self.flags = [f"--address={ADDRESS}", "--masters-run-pods", f"--images={images}", *flags]
         self.peak_megabytes = 0
+        self.start()
+        self.kubeconfig = self.testbed.kubeconfig()
+        self.log = (self.testbed.logs / f"{NAME}.log").open(errors="replace")
+        self.admin = Client(self.kubeconfig)
+
+    def start(self) -> None:
+        self.testbed.up(self.program, *self.flags, wrapper=self.cgroup.wrapper())
+        self.pid = self.testbed.pid(NAME)
+        self.proc = Path(f"/proc/{self.pid}")
         threading.Thread(target=self.measure_memory, daemon=True).start()
+
+    def restart(self) -> None:
+        """A start must need no write that a quota can reject."""
+        self.admin.create("/api/v1/namespaces/kube-system/resourcequotas", "full", spec={"hard": dict.fromkeys(manual.QUOTA, 0)})
+        self.testbed.stop(NAME)
+        self.start()
 
     def stop(self) -> None:
         self.testbed.stop(NAME, kill=True)

@@ -34,6 +34,10 @@ class Cluster:
         self.neighbour.finish()
         print(f"{self.neighbour.rollouts} rollouts of the neighbour, the slowest in {self.neighbour.slowest_seconds:.1f} s")
 
+    def roll_out(self, _: Careless) -> str:
+        self.neighbour.roll_out()
+        return "done"
+
     def passes(self, name: str, case: Callable[[Careless], str | None]) -> bool:
         master, faults, outcome, cpu = self.master, [], None, 0.0
         try:
@@ -85,7 +89,8 @@ def main() -> int:
             cluster.stop()
             cluster = Cluster(arguments.program, arguments.images)
     cluster.neighbour.finish()
-    failed += not cluster.passes("the last rollout", lambda _: "done")
+    cluster.master.restart()
+    failed += not cluster.passes("a rollout after a restart", cluster.roll_out)
     cluster.stop()
     print(f"{failed} of {len(cases)} cases failed")
     return int(failed > 0 or not cases)

@@ -1,14 +1,16 @@
-"""The two tenants. Each is the admin of a namespace with a quota and the Pod Security level `baseline`."""
+"""The two tenants. Each is the admin of a namespace that is set up as the manual says."""
 
 import http.client
 import threading
 import time
 
+import manual
 from examples import CONTAINER, LABELS, POD, SELECTOR, TEMPLATE, USERS
 from kinds import Kind
 from master import ERRORS, Client, FaultError, Master, wait
 from testbed import Json, within
 
+# A second quota beside the manual's, whose hundred pods would measure the machine.
 QUOTA = {"pods": 3, "persistentvolumeclaims": 10, "count/resourceclaims.resource.k8s.io": 10, "count/jobs.batch": 10}
 DEVICES = "/apis/resource.k8s.io/v1"
 PODS = "/api/v1/namespaces/careless/pods"
@@ -19,10 +21,11 @@ REQUEST_CPU_SECONDS = 5
 
 def tenant(master: Master, name: str) -> Client:
     admin, namespace = master.admin, f"/api/v1/namespaces/{name}"
-    admin.create("/api/v1/namespaces", name, metadata={"labels": {"pod-security.kubernetes.io/enforce": "baseline"}})
+    admin.create("/api/v1/namespaces", name, metadata={"labels": manual.NAMESPACE_LABELS})
+    admin.create(f"{namespace}/resourcequotas", "team", spec={"hard": manual.QUOTA})
     admin.create(f"{namespace}/resourcequotas", "quota", spec={"hard": QUOTA})
     bindings = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{name}/rolebindings"
-    admin.create(bindings, "admin", roleRef={"kind": "ClusterRole", "name": "admin"}, subjects=[{"kind": "User", "name": name}])
+    admin.create(bindings, "admin", roleRef={"kind": "ClusterRole", "name": manual.ROLE}, subjects=[{"kind": "User", "name": name}])
     client, pod = Client(master.kubeconfig, name), {"metadata": {"name": "a"}, "spec": POD}
     wait("the namespace takes pods", lambda: client.call("POST", f"{namespace}/pods?dryRun=All", pod)[0])
     return client
@@ -47,9 +50,7 @@ class Neighbour(threading.Thread):
         self.start()
 
     def run(self) -> None:
-        while not self.stopping.is_set():
-            # One whole rollout follows the request to stop.
-            self.stopping.wait(3)
+        while not self.stopping.wait(3):
             try:
                 self.roll_out()
             except ERRORS as error:
