@@ -17,6 +17,35 @@ use crate::interfaces::{Admission, Attributes, GroupVersionKind, ObjectInterface
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
+/// A kind of policy or binding.
+struct Checked {
+    resource: &'static str,
+    kind: &'static str,
+    /// The resource of the policies, if this is a kind of binding.
+    binds: Option<&'static str>,
+}
+
+const VALIDATING: &str = "validatingadmissionpolicies";
+const MUTATING: &str = "mutatingadmissionpolicies";
+const CHECKED: [Checked; 4] = [
+    Checked { resource: VALIDATING, kind: "ValidatingAdmissionPolicy", binds: None },
+    Checked { resource: MUTATING, kind: "MutatingAdmissionPolicy", binds: None },
+    Checked {
+        resource: "validatingadmissionpolicybindings",
+        kind: "ValidatingAdmissionPolicyBinding",
+        binds: Some(VALIDATING),
+    },
+    Checked {
+        resource: "mutatingadmissionpolicybindings",
+        kind: "MutatingAdmissionPolicyBinding",
+        binds: Some(MUTATING),
+    },
+];
+
+fn checked(write: &Attributes) -> Option<Checked> {
+    CHECKED.into_iter().find(|one| one.resource == write.resource)
+}
+
 pub(super) struct ParamPermissions {
     pub(super) reader: Arc<dyn ObjectReader>,
     pub(super) authorization: Authorization,
@@ -114,42 +143,31 @@ impl Admission for ParamPermissions {
     fn handles(&self, attributes: &Attributes) -> bool {
         attributes.group == GROUP
             && attributes.subresource.is_empty()
-            && attributes.resource.contains("admissionpolic")
+            && checked(attributes).is_some()
             && matches!(attributes.operation, Operation::Create | Operation::Update)
             && !attributes.user.is_in_group(SUPERUSERS)
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
-        let Some(object) = &attributes.object else {
+        let (Some(object), Some(Checked { kind, binds, .. })) = (&attributes.object, checked(attributes)) else {
             return Ok(());
         };
         let same = |field: &str| {
             let old = attributes.old.as_ref();
             old.is_some_and(|old| old["spec"][field] == object["spec"][field])
         };
-        let (field, kind, outcome) = match attributes.resource.as_str() {
-            "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
+        let (field, outcome) = match binds {
+            None => {
                 if object["spec"]["paramKind"].is_null() || same("paramKind") {
                     return Ok(());
                 }
-                let kind = if attributes.resource.starts_with('v') {
-                    "ValidatingAdmissionPolicy"
-                } else {
-                    "MutatingAdmissionPolicy"
-                };
-                ("paramKind", kind, self.check_policy(attributes, object))
+                ("paramKind", self.check_policy(attributes, object))
             }
-            bindings => {
+            Some(policies) => {
                 if object["spec"]["paramRef"].is_null() || same("paramRef") && same("policyName") {
                     return Ok(());
                 }
-                let (kind, policies) = if bindings.starts_with('v') {
-                    ("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicies")
-                } else {
-                    ("MutatingAdmissionPolicyBinding", "mutatingadmissionpolicies")
-                };
-                let outcome = self.check_binding(attributes, object, policies).await;
-                ("paramRef", kind, outcome)
+                ("paramRef", self.check_binding(attributes, object, policies).await)
             }
         };
         outcome.map_err(|detail| {

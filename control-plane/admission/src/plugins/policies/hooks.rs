@@ -83,7 +83,9 @@ impl Hooks {
         });
         self.from_files.for_write(write, stored, |objects| {
             let objects = objects.iter().cloned();
-            let (bindings, policies) = objects.partition(|one| one.kind().ends_with("Binding"));
+            let (bindings, policies) = objects.partition(|one| {
+                matches!(one.kind(), "MutatingAdmissionPolicyBinding" | "ValidatingAdmissionPolicyBinding")
+            });
             prepare(policies, bindings, &mut Compiled::new(), write.features)
         })
     }
