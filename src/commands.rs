@@ -88,7 +88,9 @@ pub fn run(cli: Cli) -> Result<()> {
 fn serve(command: impl Future<Output = Result<()>>) -> Result<()> {
     const BLOCKED_THREADS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
     let runtime = runtime()?;
+    let watchdog = crate::panics::fail_a_test().then(|| crate::blocked_workers::watch(runtime.metrics()));
     let outcome = runtime.block_on(command);
+    drop(watchdog);
     runtime.shutdown_timeout(BLOCKED_THREADS_TIMEOUT);
     outcome
 }

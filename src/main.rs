@@ -1,6 +1,7 @@
 //! The `xebec` binary: it parses and validates flags, wires the components together, and starts and stops the process.
 
 mod allocator;
+mod blocked_workers;
 mod cli;
 mod commands;
 mod logging;

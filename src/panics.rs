@@ -25,6 +25,11 @@ pub fn reported(program: impl FnOnce() -> ExitCode + UnwindSafe) -> ExitCode {
     })
 }
 
+/// Returns whether the process runs in a test that fails on a panic.
+pub fn fail_a_test() -> bool {
+    std::env::var_os(LOG_VARIABLE).is_some()
+}
+
 fn install_hook() {
     // It is opened now, because the process may have run out of file descriptors when it panics.
     let file = std::env::var_os(LOG_VARIABLE).and_then(|path| File::options().append(true).open(path).ok());
