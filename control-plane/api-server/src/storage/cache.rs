@@ -20,6 +20,7 @@ mod recent;
 mod replay;
 mod stored;
 mod type_meta;
+mod unread;
 mod watch;
 mod watcher;
 
@@ -31,5 +32,6 @@ pub(crate) use objects::Layout;
 pub(crate) use presentation::{GrowthBudget, Presentation};
 pub(crate) use recent::recent_protobuf;
 pub(crate) use replay::ResumeError;
+pub(crate) use unread::{Account, SMALL_BYTES, is_sharing_free};
 pub(crate) use watch::{Change, Watch};
 pub(crate) use watcher::Interest;

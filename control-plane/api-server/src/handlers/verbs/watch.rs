@@ -20,7 +20,7 @@ use crate::endpoints::websocket::{Messages, WebSocketClient};
 use crate::endpoints::{Context, Response, compression};
 use crate::handlers::Core;
 use crate::registry::Resource;
-use crate::storage::cache::ResumeError;
+use crate::storage::cache::{Account, ResumeError};
 use crate::storage::errors::from_store;
 use crate::storage::scope::ReadRevision;
 
@@ -50,7 +50,7 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Resul
     let scope = Arc::new(cx.scope(resource)?);
     let cache = resource.stored("watch")?;
     resource.wait_until_fresh(&core.caches, ReadRevision::Any).await?;
-    let watch = match scope.read_revision {
+    let mut watch = match scope.read_revision {
         ReadRevision::At(revision) => {
             let resumed = match resource.view {
                 None => core.caches.watch_after(cache, revision, scope).await,
@@ -75,6 +75,9 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Resul
             watch.map_err(from_store)?
         }
     };
+    if !watch.charge_to(Account::of(&cx.user.name)) {
+        return Err(Status::too_many_requests(TOO_MUCH_UNSENT, 1));
+    }
     let timeout = match query.timeout_seconds {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds).min(LONGEST_TIMEOUT),
         _ => DEFAULT_TIMEOUT + DEFAULT_TIMEOUT.mul_f64(rand::rng().random_range(0.0..1.0)),

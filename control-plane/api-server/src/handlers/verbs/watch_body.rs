@@ -248,6 +248,8 @@ impl WatchBody {
         let first = self.large.take().or_else(|| self.next_line())?;
         let mut joined = BytesMut::new();
         while first.len().max(joined.len()) < CHUNK_BYTES
+            // Nobody would be charged for the copy of an initial object while it waits in `large`.
+            && self.watch.next_existing_bytes() < CHUNK_BYTES
             && let Some(line) = self.next_line()
         {
             if line.len() >= CHUNK_BYTES {
@@ -270,7 +272,10 @@ impl WatchBody {
                 }
                 Change::Complete(_) => continue,
                 Change::Exists(object) => self.form.stored(EventType::Added, &object, self.first),
-                Change::Event(event, event_type) => self.form.event(&event, event_type, self.first),
+                Change::Event(event, event_type) => {
+                    let line = self.form.event(&event, event_type, self.first);
+                    event.lend(line)
+                }
             };
             self.first = false;
             return Some(line);

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::CachedObject;
+use super::unread::{Evicted, SMALL_BYTES, is_sharing_free};
 use crate::storage::store::Revision;
 
 /// The type of a watch event.
@@ -41,6 +42,19 @@ pub(crate) struct CacheEvent {
     weight: usize,
     lines: [OnceLock<Bytes>; 3],
     renditions: Mutex<Vec<(u64, Bytes)>>,
+    evicted: OnceLock<Evicted>,
+}
+
+/// An encoding that keeps its event alive.
+struct SharedLine {
+    line: Bytes,
+    _event: Arc<CacheEvent>,
+}
+
+impl AsRef<[u8]> for SharedLine {
+    fn as_ref(&self) -> &[u8] {
+        &self.line
+    }
 }
 
 impl CacheEvent {
@@ -53,6 +67,22 @@ impl CacheEvent {
             previous,
             lines: Default::default(),
             renditions: Mutex::default(),
+            evicted: OnceLock::new(),
+        }
+    }
+
+    /// Records that no history holds this event, so that it takes memory only for the watches that have not sent it.
+    pub(super) fn mark_evicted(&self) {
+        self.evicted.get_or_init(|| Evicted::new(self.weight));
+    }
+
+    /// Prepares an encoding of this event for a connection. If no user will be charged for it, the event is counted until it is sent.
+    pub fn lend(self: Arc<Self>, line: Bytes) -> Bytes {
+        let is_large_and_shared = line.len() >= SMALL_BYTES && !line.is_unique() && Arc::strong_count(&self) > 1;
+        if is_large_and_shared && is_sharing_free() {
+            Bytes::from_owner(SharedLine { line, _event: self })
+        } else {
+            line
         }
     }
 

@@ -69,6 +69,7 @@ impl History {
             };
             self.bytes -= oldest.weight();
             self.since = oldest.revision;
+            oldest.mark_evicted();
         }
         if self.events.is_empty() {
             assert_eq!(self.bytes, 0, "an empty history counts no bytes");

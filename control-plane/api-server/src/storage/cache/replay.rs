@@ -82,7 +82,7 @@ impl Replay {
         let mut events = VecDeque::new();
         let mut budget = GrowthBudget::default();
         for change in batch.events.iter().filter(|change| change.revision <= self.end) {
-            events.extend(self.event(change, &mut budget)?);
+            events.extend(self.event(change, &mut budget)?.inspect(|event| event.mark_evicted()));
         }
         self.position = batch.revision;
         Ok(events)

@@ -10,6 +10,7 @@ use futures::StreamExt;
 use super::CachedObject;
 use super::event::{CacheEvent, EventType};
 use super::replay::{Batches, ResumeError};
+use super::unread::{Account, Charge};
 use super::watcher::{Watcher, WatcherEvents};
 use crate::storage::store::Revision;
 
@@ -21,6 +22,8 @@ pub(crate) struct Watch {
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
+    /// The charge for `events`, which lasts until the next ones are polled.
+    charge: Charge,
     /// The revision of the last change that this watch took from its queue `events`, or 0 before the first one.
     last_change: Revision,
     /// The older changes that are replayed from the store when the watch resumes from a revision that the cache no longer has. They are
@@ -52,6 +55,7 @@ impl Watch {
             complete: None,
             watcher,
             events: VecDeque::new(),
+            charge: Charge::default(),
             last_change: 0,
             replay: None,
             failure: None,
@@ -84,6 +88,22 @@ impl Watch {
         self.watcher.allow_lag();
     }
 
+    /// Charges the watch's unread events to a user. Returns `false` if the first ones already exceed that user's share.
+    pub fn charge_to(&mut self, account: Account) -> bool {
+        self.watcher.charge_to(account);
+        self.charge = Charge::to(account);
+        self.charge_events()
+    }
+
+    fn charge_events(&mut self) -> bool {
+        self.charge.set(self.events.iter().map(|event| event.weight()).sum())
+    }
+
+    /// Returns the size of the next initial object, or 0 if none is left.
+    pub fn next_existing_bytes(&self) -> usize {
+        self.existing.as_slice().first().map_or(0, |object| object.json_len())
+    }
+
     /// Returns the next queued change, without waiting.
     pub fn next_change(&mut self) -> Option<Change> {
         if let Some(object) = self.existing.next() {
@@ -105,6 +125,15 @@ impl Watch {
 
     /// Polls for further changes once the queued ones are consumed. Yields `false` if the watch was terminated.
     pub fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        let polled = self.poll_events(cx);
+        if self.charge_events() {
+            return polled;
+        }
+        self.events.clear();
+        Poll::Ready(false)
+    }
+
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if let Some(replay) = &mut self.replay {
             match ready!(replay.poll_next_unpin(cx)) {
                 Some(Ok(events)) => {

@@ -13,6 +13,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::event::CacheEvent;
+use super::unread::{Account, Charge};
 use crate::storage::scope::Scope;
 use crate::storage::store::Revision;
 
@@ -45,6 +46,7 @@ struct Queue {
     /// Whether the watcher was terminated, because it was too slow or the cache was reloaded.
     closed: bool,
     may_lag: bool,
+    charge: Charge,
 }
 
 #[derive(Debug)]
@@ -82,6 +84,10 @@ impl Watcher {
         self.0.queue.lock().may_lag = true;
     }
 
+    pub(super) fn charge_to(&self, account: Account) {
+        self.0.queue.lock().charge = Charge::to(account);
+    }
+
     /// Polls the queue and takes all queued events.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<WatcherEvents> {
         if let Some(events) = self.take() {
@@ -97,6 +103,7 @@ impl Watcher {
             return queue.closed.then_some(WatcherEvents::Closed);
         }
         queue.bytes = 0;
+        queue.charge.release();
         Some(WatcherEvents::Events(std::mem::take(&mut queue.events)))
     }
 }
@@ -126,8 +133,7 @@ impl Watchers {
         let queue = Mutex::new(Queue {
             bytes: backlog.iter().map(|event| event.weight()).sum(),
             events: backlog,
-            closed: false,
-            may_lag: false,
+            ..Queue::default()
         });
         let shared = Arc::new(Shared { queue, waker: AtomicWaker::new(), scope, start });
         self.by_interest.entry(interest).or_default().push(Arc::downgrade(&shared));
@@ -184,7 +190,9 @@ impl Shared {
         let waiting = queue.events.len();
         let bytes = queue.bytes + event.weight();
         let factor = if queue.may_lag { LAG_FACTOR } else { 1 };
-        if waiting >= factor * QUEUE_LIMIT || (bytes > factor * QUEUE_BYTES_LIMIT && waiting >= EVENTS_RETAINED) {
+        let is_full =
+            waiting >= factor * QUEUE_LIMIT || (bytes > factor * QUEUE_BYTES_LIMIT && waiting >= EVENTS_RETAINED);
+        if is_full || !queue.charge.set(bytes) {
             *queue = Queue { closed: true, ..Queue::default() };
         } else {
             queue.bytes = bytes;
