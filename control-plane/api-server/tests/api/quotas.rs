@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use api_machinery::Status;
+use api_machinery::{ObjectExt, Status};
 use api_server::MemoryStore;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use crate::server::{Server, start_over};
+use crate::server::{Server, start, start_over};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
@@ -136,20 +136,46 @@ async fn updates_of_services_and_pvcs_count_against_the_resource_quota() {
     assert_eq!(made(vec![server.post(&format!("{NAMESPACE}/secrets"), &secret).await]), 0);
 }
 
-/// A quota that the API accepts must take effect, whatever the kind's group is called.
+/// Returns the kind, the collection's path and the quota's key of each namespaced resource in discovery that is stored.
+async fn stored_namespaced_resources(server: &Server) -> Vec<(String, String, String)> {
+    let mut versions = vec![("/api/v1".to_owned(), String::new())];
+    for group in server.get("/apis").await.expect("the groups").list(&["groups"]) {
+        let version = group.text(&["preferredVersion", "groupVersion"]);
+        versions.push((format!("/apis/{version}"), format!(".{}", group.text(&["name"]))));
+    }
+    let mut found = Vec::new();
+    for (prefix, group) in versions {
+        for resource in server.get(&prefix).await.expect("the resources").list(&["resources"]) {
+            if resource["namespaced"] == true && resource.list(&["verbs"]).contains(&json!("watch")) {
+                let plural = resource.text(&["name"]);
+                let path = format!("{prefix}/namespaces/default/{plural}");
+                found.push((resource.text(&["kind"]).to_owned(), path, format!("count/{plural}{group}")));
+            }
+        }
+    }
+    found
+}
+
+/// A quota that the API accepts must take effect, whatever the kind's group is called. Upstream exempts Events too.
 #[tokio::test]
-async fn count_quota_limits_roles_and_role_bindings() {
-    let hard =
-        json!({"count/roles.rbac.authorization.k8s.io": "2", "count/rolebindings.rbac.authorization.k8s.io": "2"});
+async fn count_quota_limits_every_namespaced_kind_in_discovery() {
+    const LIMIT: usize = 3;
+    let examples = include_str!("../../../../tests/tests/system/api/authorization/examples.json");
+    let examples: Value = serde_json::from_str(examples).expect("JSON");
+    let mut resources = stored_namespaced_resources(&start().await).await;
+    resources.retain(|(kind, ..)| kind != "Event");
+    assert!(resources.len() > 25, "{resources:?}");
+    let hard = resources.iter().map(|(.., key)| (key.clone(), LIMIT.to_string())).collect();
     let server = &servers(1, hard).await[0];
-    let reference = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r0"});
-    for (plural, mut object) in [("roles", json!({})), ("rolebindings", json!({"roleRef": reference}))] {
-        let path = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/default/{plural}");
+    for (kind, path, _) in resources {
+        let mut object = examples[&kind].clone();
         let mut responses = Vec::new();
-        for number in 0..3 {
-            object["metadata"] = json!({"name": format!("r{number}")});
+        for number in 0..=LIMIT {
+            object["metadata"] = json!({"name": format!("o{number}")});
             responses.push(server.post(&path, &object).await);
         }
-        assert_eq!(made(responses), 2, "{plural}");
+        // The quota itself, the Service `kubernetes` and its endpoints count too.
+        let created = made(responses);
+        assert!((LIMIT - 1..=LIMIT).contains(&created), "{created} of {kind}");
     }
 }
