@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use api_client::{Client, DeleteOptions, Patch, RawEvent};
+use api_client::{Client, DeleteOptions, ObjectKey, Pacer, Patch, RawEvent};
 use api_machinery::{PartialObject, Status};
 use cluster_settings::ClusterSettings;
 use futures::StreamExt;
@@ -32,6 +32,7 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
     let Ok(mut events) = client.backend().watch("", "services") else {
         return;
     };
+    let pacer = Pacer::start(&config.health, "hot-loop-dns-service");
     while let Some(event) = events.next().await {
         let RawEvent::Applied { json } = event else {
             continue;
@@ -39,7 +40,8 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
         let is_it = PartialObject::from_json(&json)
             .is_ok_and(|service| (&*service.metadata.namespace, &*service.metadata.name) == (NAMESPACE, NAME));
         if is_it && config.settings().dns {
-            while let Err(status) = ensure(client, &config.settings()).await {
+            while let Err(status) = pacer.run(ObjectKey::new(NAMESPACE, NAME), ensure(client, &config.settings())).await
+            {
                 tracing::warn!(%status, "failed to label the Service kube-system/kube-dns; retrying");
                 tokio::time::sleep(RETRY).await;
             }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Client, User};
+use api_client::{Backend, Client, Pacer, User};
 use api_server::{
     ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts, ServiceRanges, Settings,
     SharedServiceRanges, StartError, Store, TASK_FIX,
@@ -79,10 +79,11 @@ async fn keep_objects(
     node_name: String,
     has_local_storage: bool,
     features: Features,
+    pacer: Pacer,
 ) {
     let others = async {
         api_services::ensure(admin.clone(), features).await;
-        own_node::keep_role(backend, admin.clone(), node_name).await;
+        own_node::keep_role(backend, admin.clone(), node_name, pacer).await;
     };
     tokio::join!(local_storage::keep(&admin, has_local_storage), others);
 }
@@ -115,7 +116,8 @@ async fn maintain(
         check("local-path-class").keep_running(stop.clone(), || local_storage::serve_local_path(admin).boxed()),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();
-            keep_objects(admin.clone(), backend.clone(), name, config.local_storage, config.features).boxed()
+            let pacer = Pacer::start(&config.health, "hot-loop-node-role");
+            keep_objects(admin.clone(), backend.clone(), name, config.local_storage, config.features, pacer).boxed()
         }),
     );
 }

@@ -139,14 +139,15 @@ impl Leader {
             }),
             self.task("resource-quota", term, || {
                 if chosen.runs("resourcequota-controller") {
-                    run_quota_controller(manager.clone(), self.reader.clone(), options.features).boxed()
+                    run_quota_controller(manager.clone(), self.reader.clone(), options.features, self.health.clone())
+                        .boxed()
                 } else {
                     std::future::pending().boxed()
                 }
             }),
             self.task("role-aggregation", term, || {
                 if chosen.runs("clusterrole-aggregation-controller") {
-                    aggregate_cluster_roles(manager.clone(), self.reader.clone()).boxed()
+                    aggregate_cluster_roles(manager.clone(), self.reader.clone(), self.health.clone()).boxed()
                 } else {
                     std::future::pending().boxed()
                 }

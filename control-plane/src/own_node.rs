@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_client::{Backend, Client, Patch, RawEvent};
+use api_client::{Backend, Client, ObjectKey, Pacer, Patch, RawEvent};
 use api_machinery::scan;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
@@ -14,7 +14,7 @@ use serde_json::json;
 const ROLE: &str = "node-role.kubernetes.io/control-plane";
 
 /// Labels the node `name` with the control-plane role whenever it appears without it. Runs until the future is dropped.
-pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String) {
+pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String, pacer: Pacer) {
     let mut nodes = match backend.watch("", "nodes") {
         Ok(nodes) => nodes,
         Err(status) => return tracing::error!(%status, "failed to watch nodes"),
@@ -29,7 +29,8 @@ pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String) 
             continue;
         }
         let patch = Patch::Merge(json!({"metadata": {"labels": {ROLE: "true"}}}));
-        if let Err(status) = client.patch::<Node>(None, &name, "", &patch).await {
+        let write = client.patch::<Node>(None, &name, "", &patch);
+        if let Err(status) = pacer.run(ObjectKey::new("", &name), write).await {
             tracing::warn!(%status, node = name, "failed to set the node's role label");
         }
     }

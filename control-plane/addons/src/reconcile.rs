@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_client::{Client, EventRecorder, EventType};
+use api_client::{Client, EventRecorder, EventType, ObjectKey, Pacer};
 use health::Check;
 use tokio::time::{Instant, timeout};
 
@@ -28,7 +28,7 @@ pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
         let fence = leadership.borrow_and_update().clone();
         let leads = fence.is_some();
         tokio::select! {
-            () = lead(client.fenced(fence), config.cluster_id, &mut stored, &check), if leads => {}
+            () = lead(client.fenced(fence), config, &mut stored, &check), if leads => {}
             changed = leadership.changed() => if changed.is_err() {
                 return;
             },
@@ -36,11 +36,12 @@ pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
     }
 }
 
-async fn lead(client: Client, cluster_id: u64, stored: &mut Stored, check: &Check) {
+async fn lead(client: Client, config: &Config, stored: &mut Stored, check: &Check) {
     let mut reconciler = Reconciler {
         events: EventRecorder::start(client.clone(), "xebec-addons"),
         client,
-        cluster_id,
+        pacer: Pacer::start(&config.health, "hot-loop-addons"),
+        cluster_id: config.cluster_id,
         files: BTreeMap::new(),
         changed: Instant::now(),
         problems: Problems::default(),
@@ -59,6 +60,8 @@ async fn lead(client: Client, cluster_id: u64, stored: &mut Stored, check: &Chec
 
 struct Reconciler {
     client: Client,
+    /// Paces the writes of each add-on's Secret. No other write starts the next round.
+    pacer: Pacer,
     cluster_id: u64,
     events: EventRecorder,
     files: Files,
@@ -240,7 +243,7 @@ impl Reconciler {
         if *addon == before {
             return true;
         }
-        let saved = secrets::save(&self.client, addon).await;
+        let saved = self.pacer.run(ObjectKey::new("", &addon.file), secrets::save(&self.client, addon)).await;
         saved.map_err(|status| self.problems.add(&addon.file, status.message)).is_ok()
     }
 

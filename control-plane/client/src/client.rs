@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::backend::{Backend, Call, User, Verb, WITHOUT_SPEC};
 use crate::read::read;
-use crate::writes::Writes;
+use crate::writes::Write;
 
 /// Any built-in kind with ordinary metadata.
 pub trait Kind:
@@ -258,10 +258,12 @@ impl Client {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<Bytes, Status> {
-        let is_for_pods = path.ends_with("/pods");
+        let write = Write::of(verb, &path, &body);
         let call = Call { user: self.user.clone(), verb, path, content_type, body, fence: self.fence.clone() };
         let response = self.backend.call(call).await;
-        Writes::count(verb, is_for_pods, response.is_ok());
+        if let Some(write) = write {
+            write.count(response.is_ok());
+        }
         response
     }
 

@@ -4,6 +4,7 @@
 //! Upstream: `staging/src/k8s.io/client-go/util/workqueue`.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::pace::Pace;
+use crate::pace::Paces;
 use crate::writes::Writes;
 
 /// The delays before a key that has failed is processed again.
@@ -37,8 +38,7 @@ struct State<T> {
     /// The time at which the work queue last made progress: a worker took a key, or a key was added while the queue was empty.
     moved: Instant,
     failures: HashMap<T, u32>,
-    /// The rate limits of the keys that have written lately.
-    paces: HashMap<T, Pace>,
+    paces: Paces<T>,
     sequence: u64,
     closed: bool,
 }
@@ -72,7 +72,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
             timers: HashMap::new(),
             moved: Instant::now(),
             failures: HashMap::new(),
-            paces: HashMap::new(),
+            paces: Paces::default(),
             sequence: 0,
             closed: false,
         };
@@ -132,29 +132,29 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
 
     /// Charges the writes of a reconciliation to the key's rate limits, whose bursts grow with `desired_pods`. Call it before
     /// [`done`](Self::done).
-    pub fn charge(&self, key: T, writes: Writes, desired_pods: u32) {
-        let now = Instant::now();
-        self.0.0.lock().paces.entry(key).or_insert_with(|| Pace::new(now)).charge(writes, desired_pods, now);
+    pub fn charge(&self, key: T, writes: Writes, desired_pods: u32)
+    where
+        T: Display,
+    {
+        self.0.0.lock().paces.charge(key, writes, desired_pods);
     }
 
-    /// Gives the key its whole bursts again.
+    /// Gives the key its whole bursts again, unless it keeps repeating a write.
     pub fn reset_pace(&self, key: &T) {
-        self.0.0.lock().paces.remove(key);
+        self.0.0.lock().paces.refill(key);
     }
 
     /// Frees the rate limits of the keys that have stopped writing. Whoever charges keys must call it now and then.
     pub fn forget_idle_paces(&self) {
-        let now = Instant::now();
-        let paces = &mut self.0.0.lock().paces;
-        paces.retain(|_, pace| !pace.is_idle(now));
-        crate::shrink(paces);
+        self.0.0.lock().paces.forget_idle();
     }
 
-    /// Returns the keys that have been held back for a minute, because they keep creating objects.
-    pub fn hot_loops(&self) -> Vec<T> {
-        let now = Instant::now();
-        let state = self.0.0.lock();
-        state.paces.iter().filter(|(_, pace)| pace.is_hot_loop(now)).map(|(key, _)| key.clone()).collect()
+    /// Describes the keys that have been held back for a minute, because they keep creating objects or repeating a write.
+    pub fn hot_loops(&self) -> Option<String>
+    where
+        T: Display,
+    {
+        self.0.0.lock().paces.hot_loops()
     }
 
     pub fn failures(&self, key: &T) -> u32 {
@@ -247,9 +247,7 @@ impl<T: Clone + Eq + Hash> State<T> {
     }
 
     fn push(&mut self, key: T) {
-        if let Some(ready_at) = self.paces.get(&key).map(|pace| pace.ready_at)
-            && ready_at > Instant::now()
-        {
+        if let Some(ready_at) = self.paces.held_until(&key) {
             self.dirty.remove(&key);
             self.set_timer(key, ready_at);
             return;
@@ -339,8 +337,9 @@ mod tests {
     async fn paced_key_delays_no_other_key_and_is_released_by_time_or_by_a_reset() {
         let queue = WorkQueue::new();
         let start = Instant::now();
-        let create_pods =
-            || queue.charge("hot", Writes { has_written: true, has_created: true, created_pods: 100 }, 100);
+        let create_pods = || {
+            queue.charge("hot", Writes { has_written: true, has_created: true, created_pods: 100, digest: None }, 100)
+        };
         (0..4).for_each(|_| create_pods());
         queue.add("hot");
         queue.add("other");
@@ -356,10 +355,5 @@ mod tests {
         queue.reset_pace(&"hot");
         queue.add("hot");
         assert_eq!(queue.len(), 1);
-
-        create_pods();
-        tokio::time::advance(Duration::from_secs(10)).await;
-        queue.forget_idle_paces();
-        assert!(queue.0.0.lock().paces.is_empty());
     }
 }

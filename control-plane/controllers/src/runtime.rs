@@ -27,8 +27,6 @@ const FIX: &str = "it is retried automatically; if this lasts, correct or delete
 /// request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
-/// The most keys that one controller names in the health check.
-const NAMED_KEYS_LIMIT: usize = 3;
 
 /// Runs all controllers until `shutdown` is cancelled, and returns when every one of them has stopped.
 ///
@@ -155,16 +153,7 @@ fn problem(queue: &Queue) -> Option<String> {
     if queue.stalled_for() >= STALL_TIMEOUT {
         return Some(format!("objects wait, and none was taken for {STALL_TIMEOUT:?}"));
     }
-    let mut keys = Vec::from_iter(queue.hot_loops().iter().map(ObjectKey::to_string));
-    if keys.is_empty() {
-        return None;
-    }
-    keys.sort();
-    keys.truncate(NAMED_KEYS_LIMIT);
-    Some(format!(
-        "keeps creating objects for {}, and is rate-limited; see whether they fail, or are changed or deleted",
-        keys.join(", ")
-    ))
+    queue.hot_loops()
 }
 
 async fn work(row: &'static Row, queue: Queue, controller: Arc<dyn Controller>, panics: Arc<Panics>) {

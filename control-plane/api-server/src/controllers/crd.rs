@@ -13,7 +13,7 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use api_client::Backend;
+use api_client::{Backend, Pacer};
 use api_machinery::Timestamp;
 use serde_json::json;
 use structural::condition;
@@ -40,6 +40,7 @@ pub(crate) struct CrdController {
     built_in: Vec<Arc<Resource>>,
     crds: Crds,
     watch: Watch,
+    pacer: Pacer,
     /// The previous states of CRDs that were changed or deleted. They are marked as outdated once the next snapshot of the API's resource
     /// registry is published.
     ending: Vec<Arc<CrdInfo>>,
@@ -52,6 +53,7 @@ impl CrdController {
     pub fn new(core: Arc<Core>, backend: Arc<dyn Backend>, built_in: Vec<Arc<Resource>>) -> Self {
         Self {
             watch: everything(&core),
+            pacer: Pacer::start(&core.health, "hot-loop-crds"),
             crds: Crds::new(),
             ending: Vec::new(),
             finalizers: BTreeMap::new(),
@@ -124,7 +126,7 @@ impl CrdController {
         self.core.registry.reached(revision);
         for decision in synced.decisions {
             let (core, backend) = (self.core.clone(), self.backend.clone());
-            tokio::spawn(status::write(core, backend, decision));
+            tokio::spawn(status::write(core, backend, self.pacer.clone(), decision));
         }
         self.clean_up(&names);
     }

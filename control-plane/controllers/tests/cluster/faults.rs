@@ -227,8 +227,13 @@ async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     let faults = ["/resourcequotas/q/", "/clusterroles/view?"]
         .map(|part| api.reject("InternalError", 500, move |call| call.path.contains(part)));
     let client = Client::new(api, User::api_server());
-    let quotas = tokio::spawn(admission::run_quota_controller(client.clone(), cluster.reader(), Features::NEWEST));
-    let roles = tokio::spawn(auth::rbac::aggregate_cluster_roles(client, cluster.reader()));
+    let quotas = tokio::spawn(admission::run_quota_controller(
+        client.clone(),
+        cluster.reader(),
+        Features::NEWEST,
+        Default::default(),
+    ));
+    let roles = tokio::spawn(auth::rbac::aggregate_cluster_roles(client, cluster.reader(), Default::default()));
     for fault in faults {
         fault.has_failed(3).await;
     }

@@ -1,14 +1,22 @@
 //! Tests of controllers that cannot reach their goal.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::Verb;
+use api_client::fake::{Calls, Objects};
 use api_client::storage::SELECTED_NODE;
+use api_client::{Backend, Call, Client, RawEvent, User, Verb, WatchStream};
+use api_machinery::Status;
+use bytes::Bytes;
+use dyn_async::dyn_async;
+use features::Features;
+use futures::{StreamExt, stream};
+use health::Health;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ServiceAccount};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::agent::NODE;
 use crate::fixture::{Cluster, names};
@@ -71,4 +79,53 @@ async fn node_that_a_provisioner_has_rejected_is_selected_again_only_after_a_bac
     cluster.eventually("default", "data", has_node).await;
     assert!(start.elapsed() >= Duration::from_secs(1));
     cluster.stop().await;
+}
+
+/// An API whose writes have no effect, and whose quotas and ClusterRoles change 40 times a second.
+#[derive(Default)]
+struct Undoing(Calls);
+
+#[dyn_async]
+impl Backend for Undoing {
+    async fn call(&self, call: Call) -> Result<Bytes, Status> {
+        self.0.call(call).await
+    }
+
+    fn watch(&self, _: &str, plural: &str) -> Result<WatchStream, Status> {
+        if !["resourcequotas", "clusterroles"].contains(&plural) {
+            return Ok(stream::pending().boxed());
+        }
+        let change = |()| async {
+            sleep(Duration::from_millis(25)).await;
+            RawEvent::Deleted { json: Bytes::from_static(br#"{"metadata": {"namespace": "shop"}}"#) }
+        };
+        Ok(stream::repeat(()).then(change).boxed())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_and_role_whose_writes_are_undone_are_paced_and_reported_but_a_busy_quota_is_only_paced() {
+    let objects = Arc::new(Objects::default());
+    let pods = json!({"pods": "1"});
+    for (name, status) in [("undone", json!({})), ("busy", json!({"hard": pods, "used": pods}))] {
+        let quota = json!({"metadata": {"namespace": "shop", "name": name}, "spec": {"hard": pods}, "status": status});
+        objects.put("", "resourcequotas", quota);
+    }
+    let role = json!({"metadata": {"name": "sum"}, "aggregationRule": {"clusterRoleSelectors": [{}]},
+        "rules": [{"verbs": ["get"]}]});
+    objects.put("rbac.authorization.k8s.io", "clusterroles", role);
+    let api = Arc::new(Undoing::default());
+    let client = Client::new(api.clone(), User::api_server());
+    let health = Health::default();
+    tokio::spawn(admission::run_quota_controller(client.clone(), objects.clone(), Features::NEWEST, health.clone()));
+    tokio::spawn(auth::rbac::aggregate_cluster_roles(client, objects, health.clone()));
+    sleep(Duration::from_secs(135)).await;
+    let calls = api.0.take();
+    for name in ["/undone/", "/busy/", "/sum?"] {
+        let writes = calls.iter().filter(|(path, _)| path.contains(name)).count();
+        assert!((3650..=3701).contains(&writes), "{name}: {writes}");
+    }
+    let cause = |key| format!("keeps repeating a write for {key}, and is rate-limited; see what undoes it");
+    let causes = Vec::from_iter(health.problems().into_iter().map(|problem| problem.cause));
+    assert_eq!(causes, ["shop/undone", "sum"].map(cause));
 }

@@ -16,8 +16,12 @@ use crate::never;
 async fn quota_usage_drops_on_deletion_even_if_the_kind_was_defined_after_the_quota() {
     const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
     let cluster = Cluster::start().await;
-    let keeping =
-        tokio::spawn(admission::run_quota_controller(cluster.client.clone(), cluster.reader(), Features::NEWEST));
+    let keeping = tokio::spawn(admission::run_quota_controller(
+        cluster.client.clone(),
+        cluster.reader(),
+        Features::NEWEST,
+        Default::default(),
+    ));
     let hard = json!({"count/cronjobs.batch": "5", "count/widgets.example.com": "5"});
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     cluster.create_in::<ResourceQuota>("default", quota).await;
@@ -57,7 +61,7 @@ async fn quota_usage_drops_on_deletion_even_if_the_kind_was_defined_after_the_qu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn view_role_can_read_metrics_without_the_cluster_role_that_metrics_server_installs() {
     let cluster = Cluster::start().await;
-    let keeping = auth::rbac::aggregate_cluster_roles(cluster.client.clone(), cluster.reader());
+    let keeping = auth::rbac::aggregate_cluster_roles(cluster.client.clone(), cluster.reader(), Default::default());
     let keeping = tokio::spawn(keeping);
     let reads_metrics = |role: &ClusterRole| {
         let mut groups = role.rules.iter().flatten().flat_map(|r| r.api_groups.iter().flatten());

@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{AdminKind, Client, ObjectReader, RawEvent, User, Verb};
+use api_client::{AdminKind, Client, ObjectKey, ObjectReader, Pacer, RawEvent, User, Verb};
 use api_machinery::{ObjectExt, Status, parse_stored, scan};
 use bytes::Bytes;
 use features::Features;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
+use health::Health;
 use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::StreamMap;
@@ -46,7 +47,9 @@ pub async fn run_quota_controller(
     client: Client,
     reader: Arc<dyn ObjectReader>,
     features: Features,
+    health: Health,
 ) -> Result<(), Status> {
+    let pacer = Pacer::start(&health, "hot-loop-quotas");
     let client = client.as_user(User::controller("resourcequota-controller"));
     let mut watches = Watches::new();
     for plural in MEASURED {
@@ -82,7 +85,12 @@ pub async fn run_quota_controller(
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {
-            if let Err(status) = correct(&client, &reader, &quota, features).await {
+            let key = ObjectKey::new(quota.namespace(), quota.name());
+            if is_counted(&quota) {
+                // Objects that come and go bring the usage back to the same amount each time.
+                pacer.forget_last_write(&key);
+            }
+            if let Err(status) = pacer.run(key, correct(&client, &reader, &quota, features)).await {
                 missed.insert(quota.namespace().to_owned());
                 if !status.is_conflict() && logged.insert(quota.uid().to_owned()) {
                     tracing::warn!(%status, quota = quota.name(), "failed to update ResourceQuota usage; retrying");

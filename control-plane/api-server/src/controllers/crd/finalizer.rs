@@ -52,7 +52,7 @@ pub(super) fn is_needed(spec: &Value) -> bool {
 pub(super) async fn run(core: Arc<Core>, backend: Arc<dyn Backend>, name: Arc<str>) {
     let mut conflicts = 0;
     while !core.stopping() {
-        match step(&core, &*backend, &name).await {
+        match step(&core, &backend, &name).await {
             Ok(true) => return,
             Ok(false) => conflicts = 0,
             // Another server was faster, or the CRD changed: its newest state says what is left to do.
@@ -69,7 +69,7 @@ pub(super) async fn run(core: Arc<Core>, backend: Arc<dyn Backend>, name: Arc<st
 }
 
 /// Performs one step of finalizing the CRD, and returns whether the work is complete.
-async fn step(core: &Core, backend: &dyn Backend, name: &str) -> Result<bool, Status> {
+async fn step(core: &Core, backend: &Arc<dyn Backend>, name: &str) -> Result<bool, Status> {
     let Some(crd) = newest(core, name).await? else {
         return Ok(true);
     };
@@ -122,7 +122,7 @@ fn terminating(spec: &Value) -> &Value {
 }
 
 async fn set_terminating(
-    backend: &dyn Backend,
+    backend: &Arc<dyn Backend>,
     object: &CachedObject,
     spec: &Value,
     (status, reason, message): Progress,
@@ -150,7 +150,7 @@ async fn set_terminating(
 }
 
 async fn finish(
-    backend: &dyn Backend,
+    backend: &Arc<dyn Backend>,
     object: &CachedObject,
     spec: &Value,
     progress: Progress,

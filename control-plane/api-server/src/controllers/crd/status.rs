@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Call, User, Verb};
+use api_client::{Backend, Client, ObjectKey, Pacer, User, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -28,11 +28,11 @@ pub(super) struct StatusUpdate {
 
 /// Writes the computed status to the CRD, unless the CRD has changed since the status was computed. In that case nothing is written,
 /// because the change makes this server or another one compute a new status.
-pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, decision: StatusUpdate) {
+pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, pacer: Pacer, decision: StatusUpdate) {
     let set = json!({"op": "add", "path": "/status", "value": decision.status});
     while !core.stopping() {
-        let written = change(&*backend, &decision.name, decision.revision, std::slice::from_ref(&set)).await;
-        match written {
+        let write = change(&backend, &decision.name, decision.revision, std::slice::from_ref(&set));
+        match pacer.run(ObjectKey::new("", &*decision.name), write).await {
             Err(status) if status.code >= 500 || status.code == 429 => {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
@@ -52,7 +52,7 @@ pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, decision: 
 ///
 /// Returns 422 if the CRD is at another revision, and the errors of any write.
 pub(super) async fn change(
-    backend: &dyn Backend,
+    backend: &Arc<dyn Backend>,
     name: &str,
     revision: Revision,
     operations: &[Value],
@@ -60,13 +60,7 @@ pub(super) async fn change(
     let version = revision.to_string();
     let test = json!({"op": "test", "path": "/metadata/resourceVersion", "value": version});
     let patch: Vec<&Value> = std::iter::once(&test).chain(operations).collect();
-    let call = Call {
-        user: User::api_server(),
-        verb: Verb::Patch,
-        path: format!("{PATH}/{name}/status?fieldManager=kube-apiserver"),
-        content_type: "application/json-patch+json",
-        body: json!(patch).to_string().into(),
-        fence: None,
-    };
-    backend.call(call).await
+    let path = format!("{PATH}/{name}/status?fieldManager=kube-apiserver");
+    let client = Client::new(backend.clone(), User::api_server());
+    client.raw(Verb::Patch, path, "application/json-patch+json", json!(patch).to_string().into()).await
 }

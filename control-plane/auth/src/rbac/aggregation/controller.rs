@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{AdminKind, Client, ObjectReader, RawEvent, User, Verb, escape};
+use api_client::{AdminKind, Client, ObjectKey, ObjectReader, Pacer, RawEvent, User, Verb, escape};
 use api_machinery::{ObjectExt, Status};
 use bytes::Bytes;
 use futures::StreamExt;
+use health::Health;
 use serde_json::json;
 
 use super::aggregated_rules;
@@ -26,7 +27,12 @@ const LAST_RETRY: Duration = Duration::from_secs(60);
 /// # Errors
 ///
 /// Fails if the watch cannot be started.
-pub async fn aggregate_cluster_roles(client: Client, reader: Arc<dyn ObjectReader>) -> Result<(), Status> {
+pub async fn aggregate_cluster_roles(
+    client: Client,
+    reader: Arc<dyn ObjectReader>,
+    health: Health,
+) -> Result<(), Status> {
+    let pacer = Pacer::start(&health, "hot-loop-roles");
     let client = client.as_user(User::controller(CONTROLLER));
     let mut events = client.backend().watch(GROUP, PLURAL)?.ready_chunks(BATCH);
     let mut backoff = health::Backoff::new(FIRST_RETRY, LAST_RETRY);
@@ -43,7 +49,7 @@ pub async fn aggregate_cluster_roles(client: Client, reader: Arc<dyn ObjectReade
             }
             () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
         }
-        retry = if aggregate(&client, &*reader).await {
+        retry = if aggregate(&client, &*reader, &pacer).await {
             backoff.reset();
             None
         } else {
@@ -54,7 +60,7 @@ pub async fn aggregate_cluster_roles(client: Client, reader: Arc<dyn ObjectReade
 
 /// Updates all aggregated roles. Returns `false` if a role could not be written. The remaining roles are still written, because they may
 /// have lost permissions.
-async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> bool {
+async fn aggregate(client: &Client, reader: &dyn ObjectReader, pacer: &Pacer) -> bool {
     let mut is_done = true;
     let all = reader.list(AdminKind::CLUSTER_ROLES, None);
     for role in &all {
@@ -68,7 +74,8 @@ async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> bool {
         let name = escape(role.name());
         let path = format!("/apis/{GROUP}/v1/{PLURAL}/{name}?fieldManager={CONTROLLER}&force=true");
         let body = Bytes::from(patch.to_string());
-        match client.raw(Verb::Patch, path, "application/apply-patch+yaml", body).await {
+        let write = client.raw(Verb::Patch, path, "application/apply-patch+yaml", body);
+        match pacer.run(ObjectKey::new("", role.name()), write).await {
             Err(status) if !status.is_conflict() && !status.is_not_found() => {
                 tracing::warn!(%status, role = role.name(), "failed to aggregate a ClusterRole; retrying");
                 is_done = false;
