@@ -2,15 +2,18 @@
 //! and one member of a cluster of three.
 //!
 //! After each fault, the member must either serve all acknowledged writes or refuse to start. If it refuses, putting the file back must
-//! restore all data. The other members must serve throughout.
+//! restore all data. The other members must serve throughout. Where a member runs with a damaged table or blob file, routine work
+//! then reaches the damage.
 
 mod files;
+mod routine;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bench::Client;
 use bytes::Bytes;
 use clap::Args;
@@ -24,6 +27,7 @@ use files::Fault;
 
 /// The timeout for a member's start, including a repair of its data.
 const START_LIMIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RESTARTS: usize = 2;
 /// How long a member runs before it is killed again, which is long enough for it to open its files.
 const OPEN_TIME: Duration = Duration::from_secs(1);
@@ -163,7 +167,8 @@ impl Sweep {
             // Nothing tells that from a sole member whose last writes never happened (ADR 0095).
             let is_restore =
                 self.cluster.members.len() == 1 && fault == Fault::Revert && Some(file) == newest_segment.as_ref();
-            if !is_restore && fault.changes(&saved.join(file), &older.join(file))? {
+            let lacks_peers = fault == Fault::FlipWhileRunning && self.cluster.members.len() < 3;
+            if !is_restore && !lacks_peers && fault.changes(&saved.join(file), &older.join(file))? {
                 faults.push((file.clone(), fault));
             }
         }
@@ -196,11 +201,25 @@ impl Sweep {
         }
         let target = self.cluster.members[0].data().join(file);
         fault.apply(&target, &self.older().join(file))?;
+        if fault == Fault::FlipWhileRunning {
+            return self.flip_while_needed(&target).await;
+        }
         self.cluster.start_all()?;
         for other in 1..members {
             ensure!(self.serves(other).await?, "another member does not serve");
         }
-        if self.serves(0).await? {
+        let serves = self.serves(0).await?;
+        // Beside healthy members, a repair would come before the work.
+        if members == 1 && files::is_immutable(file) && self.cluster.members[0].runs()? {
+            self.work(0).await?;
+            if serves {
+                self.check_exit()?;
+                self.cluster.members[0].kill().await?;
+                self.require_recovery().await?;
+                return Ok("it serves everything, also after routine work");
+            }
+        }
+        if serves {
             return Ok("it serves everything");
         }
         self.cluster.members[0].kill().await?;
@@ -215,6 +234,38 @@ impl Sweep {
         let log = self.cluster.members[0].log();
         ensure!(self.serves(0).await?, "it does not serve with the file put back:\n{}", tail(&log));
         Ok("it refuses, and serves everything with the file put back")
+    }
+
+    /// Flips a bit in the first member's file `target` while only a bare majority runs, so that routine work comes before a repair.
+    async fn flip_while_needed(&mut self, target: &Path) -> Result<&'static str> {
+        let members = self.cluster.members.len();
+        let majority = members / 2 + 1;
+        // A merge may remove the file at any time.
+        let file = File::options().read(true).write(true).open(target)?;
+        (0..majority).try_for_each(|at| self.cluster.start_member(at))?;
+        Client::wait_ready(&self.cluster.urls()[0], START_LIMIT).await?;
+        files::flip(&file)?;
+        self.work(1).await?;
+        self.check_exit()?;
+        (majority..members).try_for_each(|at| self.cluster.start_member(at))?;
+        for other in 1..members {
+            ensure!(self.serves(other).await?, "another member does not serve");
+        }
+        self.require_recovery().await?;
+        Ok("it serves everything after routine work with a bare majority")
+    }
+
+    /// Waits for the first member to serve all keys, and starts it whenever it has exited, as a service manager does.
+    async fn require_recovery(&mut self) -> Result<()> {
+        for _ in 0..=RESTARTS {
+            if !self.cluster.members[0].runs()? {
+                self.cluster.start_member(0)?;
+            }
+            if self.serves(0).await? {
+                return Ok(());
+            }
+        }
+        bail!("it does not serve after routine work:\n{}", tail(&self.cluster.members[0].log()))
     }
 
     /// Waits for the member to serve all keys, and returns whether it did. Fails if it serves anything other than the acknowledged values.
@@ -232,7 +283,7 @@ impl Sweep {
             if is_alone && Client::wait_ready(&url, Duration::ZERO).await.is_ok() && everything(&url).await.is_err() {
                 break;
             }
-            sleep(Duration::from_millis(100)).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(false)
     }

@@ -1,6 +1,8 @@
 //! Copies a data directory, and injects faults into single files of it.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -14,10 +16,12 @@ pub enum Fault {
     Revert,
     /// One bit is flipped in the middle of the file's written data.
     Flip,
+    /// The same happens to a table or blob file after the member has started.
+    FlipWhileRunning,
 }
 
 impl Fault {
-    pub const ALL: [Fault; 4] = [Fault::Remove, Fault::Truncate, Fault::Revert, Fault::Flip];
+    pub const ALL: [Fault; 5] = [Fault::Remove, Fault::Truncate, Fault::Revert, Fault::Flip, Fault::FlipWhileRunning];
 
     /// Returns whether injecting this fault would change `file`. `older` is the path of an earlier version of the file, to which
     /// `Fault::Revert` would revert it, and need not exist.
@@ -25,10 +29,12 @@ impl Fault {
         Ok(match self {
             Fault::Remove => true,
             Fault::Truncate | Fault::Flip => file.metadata()?.len() > 0,
+            Fault::FlipWhileRunning => is_immutable(file) && file.metadata()?.len() > 0,
             Fault::Revert => older.exists() && fs::read(older)? != fs::read(file)?,
         })
     }
 
+    /// Injects the fault before the start. For [`Fault::FlipWhileRunning`], it only prepares the file for [`flip`].
     pub fn apply(self, file: &Path, older: &Path) -> Result<()> {
         let mut bytes = fs::read(file)?;
         // It may be a link to the saved copy.
@@ -38,12 +44,31 @@ impl Fault {
             Fault::Truncate => bytes.truncate(bytes.len() / 2),
             Fault::Revert => bytes = fs::read(older)?,
             Fault::Flip => {
-                let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-                bytes[written / 2] ^= 1;
+                let offset = middle(&bytes);
+                bytes[offset] ^= 1;
             }
+            Fault::FlipWhileRunning => {}
         }
         Ok(fs::write(file, bytes)?)
     }
+}
+
+/// Flips a bit in place, so that a process which has the file open sees it.
+pub fn flip(mut file: &File) -> Result<()> {
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    let offset = middle(&bytes);
+    Ok(file.write_all_at(&[bytes[offset] ^ 1], offset as u64)?)
+}
+
+/// Returns the middle of a file's written data.
+fn middle(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2
+}
+
+/// Returns whether `file` is a table or blob file, which RocksDB never changes.
+pub fn is_immutable(file: &Path) -> bool {
+    file.extension().is_some_and(|end| end == "sst" || end == "blob")
 }
 
 /// Returns the paths of the files below `folder`, relative to it and sorted. Placeholder files that only reserve disk space or inodes are
@@ -80,8 +105,7 @@ pub fn copy_file(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         fs::remove_file(to)?;
     }
-    // RocksDB never changes such a file.
-    if from.extension().is_some_and(|end| end == "sst" || end == "blob") {
+    if is_immutable(from) {
         fs::hard_link(from, to)?;
     } else {
         fs::copy(from, to)?;
