@@ -24,7 +24,7 @@ MOCK_PORT = 8443
 
 @dataclass(frozen=True)
 class Settings:
-    # Flags of kube-controller-manager or kube-apiserver, which `xebec server` has under the same names.
+    # Flags of kube-controller-manager or kube-apiserver, which `xebec server` has under the same names, and its `service-cidr`.
     flags: dict[str, str] = field(default_factory=dict)
     scheduler: Json = None
     time_zone: str = "UTC"
@@ -166,7 +166,8 @@ class Upstream(ControlPlane):
         return subprocess.check_output([UPSTREAM / "kube-apiserver", "--version"], text=True).strip()
 
     def flags(self, of_api_server: bool) -> list[str]:
-        return [f"--{name}={value}" for name, value in self.settings.flags.items() if name.startswith("default-") == of_api_server]
+        flags = {name: value for name, value in self.settings.flags.items() if name != "service-cidr"}
+        return [f"--{name}={value}" for name, value in flags.items() if name.startswith("default-") == of_api_server]
 
     def start(self, program: str, *flags: str) -> None:
         self.testbed.start(program, *self.in_zone, UPSTREAM / program, *flags)
@@ -183,7 +184,7 @@ class Upstream(ControlPlane):
             f"--tls-private-key-file={self.file('server.key')}",
             f"--client-ca-file={self.file('ca.crt')}",
             "--authorization-mode=Node,RBAC",
-            "--service-cluster-ip-range=10.43.0.0/16",
+            f"--service-cluster-ip-range={self.settings.flags.get('service-cidr', '10.43.0.0/16')}",
             "--service-account-issuer=https://kubernetes.default.svc",
             f"--service-account-key-file={self.file('service-account.key')}",
             f"--service-account-signing-key-file={self.file('service-account.key')}",
@@ -194,6 +195,8 @@ class Upstream(ControlPlane):
         client = [f"--kubeconfig={self.file('kubeconfig')}", "--secure-port=0", "--leader-elect=false", f"--feature-gates={GATES}"]
         client += ["--kube-api-qps=500", "--kube-api-burst=500"]
         keys = [f"--root-ca-file={self.file('ca.crt')}", f"--service-account-private-key-file={self.file('service-account.key')}"]
+        if "cluster-signing-duration" in self.settings.flags:
+            keys += [f"--cluster-signing-cert-file={self.file('ca.crt')}", f"--cluster-signing-key-file={self.file('ca.key')}"]
         self.start("kube-controller-manager", *client, *keys, *self.flags(of_api_server=False))
         configuration = [f"--config={self.file('scheduler.yaml')}"] if self.settings.scheduler else []
         # At this level it logs the score of each node.

@@ -21,6 +21,12 @@ DIFFERENCES: list[Difference] = [
         source=START_TIME,
     ),
     Difference("^job-suspended-and-resumed/deadline", '"message": "Job suspended"[^]]*]', RESUMED + '}], "failed": 2', source=START_TIME),
+    Difference(
+        "^certificates-get-their-duration/lifetimes",
+        "^.+",
+        '{"172800": 87828, "28800": 29076, "600": 900, "none": 87828}',
+        listed="The start of a signed certificate",
+    ),
     Difference("^claim-of-a-pinned-pod/", "null", '"n1"', listed="A `WaitForFirstConsumer` claim whose pod sets `nodeName`"),
     Difference(
         "^preemption-of-a-pod-that-is-being-bound/",

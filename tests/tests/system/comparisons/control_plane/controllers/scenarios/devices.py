@@ -73,3 +73,24 @@ def device_alternatives_and_admin_access(c: Case) -> None:
     c.create("ResourceClaim", "admin", spec=admin)
     use(c, "monitor", "admin")
     c.see("monitored", claims(c), 4)
+
+
+@scenario("dra: the tests of constraints, of pools that are being published and of the status of devices", long=True)
+def device_pool_grows_and_reports(c: Case) -> None:
+    """A claim for all devices waits for the whole pool. Its status may then describe only the devices that it holds."""
+    node = c.add_nodes(1)[0]
+    publish(c, node, "a", slices=2)
+    unmatched = cards(c)
+    unmatched["devices"]["constraints"] = [{"matchAttribute": "example.com/bus"}]
+    for claim, spec in (("unmatched", unmatched), ("all", cards(c, allocationMode="All"))):
+        c.create("ResourceClaim", claim, spec=spec)
+        use(c, claim, claim)
+    c.see("incomplete", lambda: places(c), 4)
+    publish(c, node, "b", slices=2)
+    c.wait(lambda: c.pods("all", "ready"))
+    c.see("complete", lambda: [places(c), len(c.status("ResourceClaim", "all")["allocation"]["devices"]["results"])])
+    for device in ("a", "c"):
+        devices = [{"driver": f"{c.ns}.example.com", "pool": node, "device": device, "networkData": {"interfaceName": "net1"}}]
+        c.note(f"status of {device}", c.attempt(c.patch, "ResourceClaim", "all", "status", status={"devices": devices}))
+    c.delete("Pod", "all")
+    c.see("released", lambda: c.status("ResourceClaim", "all"))

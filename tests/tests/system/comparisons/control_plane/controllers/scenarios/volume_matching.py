@@ -8,6 +8,7 @@ from ..scenario import scenario
 from .volumes import CLAIM
 
 LATE = "WaitForFirstConsumer"
+SUCCEEDED = {"phase": "Succeeded"}
 
 
 def places(c: Case) -> Json:
@@ -93,3 +94,16 @@ def provisioner_gives_a_claim_back(c: Case) -> None:
     c.see("selected again", look, 6)
     c.volume("made", c.own("a"), node=node, claimRef={"namespace": c.ns, "name": "a", "uid": claim["metadata"]["uid"]})
     c.see("provisioned", look, 4)
+
+
+@scenario("volume: TestPersistentVolumeRecycler", long=True)
+def volume_is_recycled(c: Case) -> None:
+    """A released volume is available again once the pod that scrubs it has succeeded."""
+    volume = c.volume("pv", c.own("disk"), csi=None, nfs={"server": "192.0.2.1", "path": "/a"}, persistentVolumeReclaimPolicy="Recycle")
+    c.see("available", c.bindings)
+    c.claim("data", c.own("disk"))
+    c.see("bound", c.bindings)
+    c.delete(CLAIM, "data")
+    c.see("released", c.bindings)
+    c.wait(lambda: c.attempt(c.patch, "Pod", f"recycler-for-{volume}", "status", namespace="default", status=SUCCEEDED) == "done")
+    c.see("recycled", c.bindings, 4)
