@@ -11,7 +11,7 @@ use futures::StreamExt;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use crate::{AdminKind, Backend, Call, ChangedObject, ChangedObjects, ObjectReader, WatchStream};
+use crate::{AdminKind, Backend, Call, ChangedObject, ChangedObjects, ObjectReader, Unparsed, WatchStream};
 
 type Key = (String, String, String, String);
 
@@ -76,6 +76,12 @@ impl ObjectReader for Objects {
         let objects = self.all(group, plural, Some(namespace));
         let selected = objects.iter().filter(|object| selector.matches(&object.map(&["metadata", "labels"])));
         selected.map(|object| object.name().to_owned()).collect()
+    }
+
+    fn select(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<Unparsed> {
+        let names = self.names(group, plural, namespace, selector);
+        let objects = names.iter().filter_map(|name| self.get(group, plural, namespace, name));
+        objects.map(|object| -> Unparsed { Box::new(|| object) }).collect()
     }
 
     fn visit(&self, group: &str, plural: &str, namespace: Option<&str>, visitor: &mut dyn FnMut(&Value)) {

@@ -35,6 +35,9 @@ pub struct ChangedObject {
     pub json: Option<Bytes>,
 }
 
+/// An object as it was when it was selected. Calling this parses it.
+pub type Unparsed = Box<dyn FnOnce() -> Arc<Value> + Send + Sync>;
+
 /// Read access to the watch caches for components inside the API server, without a request. The caches hold no Events.
 #[dyn_async]
 pub trait ObjectReader: Send + Sync + 'static {
@@ -55,6 +58,9 @@ pub trait ObjectReader: Send + Sync + 'static {
     /// Returns the names of the objects whose labels match `selector`, in order and without parsing any. `namespace` is empty for
     /// cluster-scoped kinds.
     fn names(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<String>;
+
+    /// Selects objects like `names`, for a caller that parses them one at a time and waits in between.
+    fn select(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<Unparsed>;
 
     /// Passes each object to `visitor`, in the order of namespaces and names. Only one is parsed at a time, and none is kept.
     fn visit(&self, group: &str, plural: &str, namespace: Option<&str>, visitor: &mut dyn FnMut(&Value));

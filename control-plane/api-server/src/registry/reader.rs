@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use api_client::{AdminKind, ChangedObjects, ObjectReader};
+use api_client::{AdminKind, ChangedObjects, ObjectReader, Unparsed};
 use api_machinery::{LabelSelector, Status};
 use dyn_async::dyn_async;
 use serde_json::Value;
@@ -79,6 +79,16 @@ impl ObjectReader for CacheReader {
         let objects = self.objects(group, plural, Some(namespace));
         let selected = objects.iter().filter(|object| selector.matches(object.labels()));
         selected.map(|object| object.name().to_owned()).collect()
+    }
+
+    fn select(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<Unparsed> {
+        let parse = parser(group, plural);
+        let unparsed = |object: Arc<CachedObject>| -> Unparsed {
+            let caches = self.caches.clone();
+            Box::new(move || caches.parsed.get(&object, parse))
+        };
+        let objects = self.objects(group, plural, Some(namespace)).into_iter();
+        objects.filter(|object| selector.matches(object.labels())).map(unparsed).collect()
     }
 
     fn visit(&self, group: &str, plural: &str, namespace: Option<&str>, visitor: &mut dyn FnMut(&Value)) {

@@ -130,6 +130,27 @@ async fn policy_is_evaluated_with_the_parameters_that_its_binding_refers_to() {
 }
 
 #[tokio::test]
+async fn policy_is_evaluated_with_each_parameter_object_that_its_binding_selects() {
+    let cluster = Cluster::start().await;
+    let spec = json!({
+        "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+        "matchConstraints": constraints("", "pods"),
+        "validations": [{"expression": "object.metadata.name != params.metadata.name"}],
+    });
+    let reference = json!({"selector": {"matchLabels": {"reserved": "yes"}}, "parameterNotFoundAction": "Deny"});
+    enforce(&cluster, "validating", "reserved", spec, json!({"paramRef": reference})).await;
+    let pods = "/api/v1/namespaces/default/pods";
+    refused(create(&cluster, pods, &pod("b")).await, 422, "no params found");
+    for (name, reserved) in [("a", "yes"), ("b", "no"), ("c", "yes")] {
+        cluster.post(MAPS, &json!({"metadata": {"name": name, "labels": {"reserved": reserved}}})).await;
+    }
+    cluster.post(pods, &pod("b")).await;
+    for name in ["a", "c"] {
+        refused(create(&cluster, pods, &pod(name)).await, 422, "failed expression");
+    }
+}
+
+#[tokio::test]
 async fn admission_policy_expression_error_rejects_the_write_unless_the_failure_policy_is_ignore() {
     for (policy, expect) in [("Fail", Some("no such key: missing")), ("Ignore", None)] {
         let cluster = Cluster::start().await;

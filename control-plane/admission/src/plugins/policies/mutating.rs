@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::hooks::{Binding, Hook};
 use super::policy::{Change, Policy};
-use super::selection::{Invocation, Misconfigured, select};
+use super::selection::{Invocation, Misconfigured, load, select};
 use super::{MutatingPolicies, Shared};
 use crate::interfaces::{Attributes, ResourceMapping};
 use crate::plugins::activation::ActivationSource;
@@ -87,8 +87,15 @@ pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &mut Attrib
     if !invocations.is_empty() {
         write.reinvocation.enter(PLUGIN, write.object.as_ref());
         let (mut versioned_cache, mut is_changed) = (VersionedAttributesCache::default(), false);
-        for invocation in &invocations {
-            let changed = change(shared, invocation, write, &lookups, &mut versioned_cache, &mut failures);
+        for invocation in invocations {
+            let invocation = match load(shared, Ok(invocation)).await {
+                Ok(invocation) => invocation,
+                Err(Misconfigured { policy, binding, why }) => {
+                    failures.add(policy, binding, &why, Reason::Forbidden);
+                    continue;
+                }
+            };
+            let changed = change(shared, &invocation, write, &lookups, &mut versioned_cache, &mut failures);
             if let Some(object) = changed.await? {
                 write.object = Some(object);
                 write.reinvocation.changed(PLUGIN);
@@ -96,7 +103,7 @@ pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &mut Attrib
                 is_changed = true;
             }
             if invocation.policy.is_asked_again {
-                write.reinvocation.called(PLUGIN, &id(invocation));
+                write.reinvocation.called(PLUGIN, &id(&invocation));
             }
         }
         // Unlike a webhook, a policy is asked again about what it changed itself.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_client::Unparsed;
 use api_machinery::{LabelSelector, ObjectExt};
 use serde_json::Value;
 
@@ -16,6 +17,12 @@ pub(super) struct ParamKind(GroupVersionKind);
 pub(super) struct ParamResource {
     mapping: ResourceMapping,
     is_namespaced: bool,
+}
+
+/// A parameter object that is parsed only for its evaluation, because a selector may match all that a tenant has stored.
+pub(super) struct Param {
+    object: Unparsed,
+    mapping: ResourceMapping,
 }
 
 impl ParamKind {
@@ -53,36 +60,26 @@ impl ParamResource {
     /// # Errors
     ///
     /// Returns the reason why the binding cannot be used.
-    pub async fn collect(
-        &self,
-        shared: &Shared,
-        reference: &Value,
-        namespace: &str,
-    ) -> Result<Vec<Option<Arc<Value>>>, String> {
+    pub fn collect(&self, shared: &Shared, reference: &Value, namespace: &str) -> Result<Vec<Option<Param>>, String> {
         let namespace = self.namespace(reference, namespace)?;
         let (group, plural) = (&*self.mapping.group, &*self.mapping.resource);
         let name = reference.text(&["name"]);
-        let found: Vec<Arc<Value>> = match reference.field(&["selector"]) {
+        let found: Vec<Unparsed> = match reference.field(&["selector"]) {
             _ if !name.is_empty() => {
                 let found = shared.reader.get(group, plural, namespace, name);
-                found.into_iter().collect()
+                found.into_iter().map(|object| -> Unparsed { Box::new(|| object) }).collect()
             }
             Some(selector) => {
                 let selector = LabelSelector::from_object(Some(selector));
                 let selector = selector.map_err(|error| error.to_string())?;
-                let names = shared.reader.names(group, plural, namespace, &selector);
-                names.iter().filter_map(|name| shared.reader.get(group, plural, namespace, name)).collect()
+                shared.reader.select(group, plural, namespace, &selector)
             }
             None => return Err("one of name or selector must be provided".into()),
         };
         if found.is_empty() && reference.text(&["parameterNotFoundAction"]) == "Deny" {
             return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
         }
-        let mut params = Vec::with_capacity(found.len());
-        for object in found {
-            params.push(Some(self.converted(&*shared.interfaces, object).await?));
-        }
-        Ok(params)
+        Ok(found.into_iter().map(|object| Some(Param { object, mapping: self.mapping.clone() })).collect())
     }
 
     /// Returns the namespace in which to look for a policy's parameter objects, or an empty string if they are cluster-scoped. `reference`
@@ -99,9 +96,16 @@ impl ParamResource {
             (true, own) => Ok(own),
         }
     }
+}
 
-    /// Converts a parameter object from the stored version, which the cache has, to the version that the policy expects.
-    async fn converted(&self, interfaces: &dyn ObjectInterfaces, object: Arc<Value>) -> Result<Arc<Value>, String> {
+impl Param {
+    /// Parses the object, and converts it from the stored version, which the cache has, to the version that the policy expects.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the conversion does.
+    pub async fn load(self, interfaces: &dyn ObjectInterfaces) -> Result<Arc<Value>, String> {
+        let object = (self.object)();
         let (group, version) = split(object.api_version());
         if (group, version) == (&*self.mapping.kind.group, &*self.mapping.kind.version) {
             return Ok(object);

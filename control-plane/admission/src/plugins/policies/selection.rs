@@ -6,18 +6,18 @@ use serde_json::Value;
 
 use super::Shared;
 use super::hooks::{Binding, Hook};
-use super::params::ParamResource;
+use super::params::{Param, ParamResource};
 use super::policy::Policy;
 use crate::interfaces::{Attributes, ResourceMapping};
 use crate::plugins::matching::Lookups;
 
 /// A policy that matches a write, with one of its bindings and one parameter object.
-pub(super) struct Invocation<'h> {
+pub(super) struct Invocation<'h, P = Arc<Value>> {
     pub policy: &'h Policy,
     pub binding: &'h Binding,
     /// The group, version, resource and kind under which the policy matched the write.
     pub mapping: ResourceMapping,
-    pub params: Option<Arc<Value>>,
+    pub params: Option<P>,
 }
 
 /// A policy, or one of its bindings, that is misconfigured and cannot be evaluated.
@@ -28,7 +28,24 @@ pub(super) struct Misconfigured<'h> {
     pub why: String,
 }
 
-pub(super) type Selected<'h> = Result<Invocation<'h>, Misconfigured<'h>>;
+impl<'h> Misconfigured<'h> {
+    fn binding(policy: &'h Policy, binding: &'h Binding, why: &str) -> Self {
+        Self { policy, binding: Some(binding), why: format!("failed to configure binding: {why}") }
+    }
+}
+
+pub(super) type Selected<'h> = Result<Invocation<'h, Param>, Misconfigured<'h>>;
+
+/// Parses the parameter object of an invocation. Callers drop the result before they load the next.
+pub(super) async fn load<'h>(shared: &Shared, selected: Selected<'h>) -> Result<Invocation<'h>, Misconfigured<'h>> {
+    let Invocation { policy, binding, mapping, params } = selected?;
+    let params = match params {
+        Some(param) => param.load(&*shared.interfaces).await.map(Some),
+        None => Ok(None),
+    };
+    let params = params.map_err(|why| Misconfigured::binding(policy, binding, &why))?;
+    Ok(Invocation { policy, binding, mapping, params })
+}
 
 /// Returns the invocations of all policies that match the write, in order.
 pub(super) async fn select<'h>(
@@ -66,11 +83,7 @@ pub(super) async fn select<'h>(
                         .into_iter()
                         .map(|params| Ok(Invocation { policy, binding, mapping: mapping.clone(), params })),
                 ),
-                Err(why) => selected.push(Err(Misconfigured {
-                    policy,
-                    binding: Some(binding),
-                    why: format!("failed to configure binding: {why}"),
-                })),
+                Err(why) => selected.push(Err(Misconfigured::binding(policy, binding, &why))),
             }
         }
     }
@@ -85,7 +98,7 @@ async fn params(
     resource: Option<&ParamResource>,
     write: &Attributes,
     lookups: &Lookups<'_>,
-) -> Result<Vec<Option<Arc<Value>>>, String> {
+) -> Result<Vec<Option<Param>>, String> {
     if let Some(criteria) = &binding.criteria {
         let meant = criteria.matches(write, lookups).await;
         if meant.map_err(|status| status.message)?.is_none() {
@@ -93,7 +106,7 @@ async fn params(
         }
     }
     match (resource, &binding.params) {
-        (Some(resource), Some(reference)) => resource.collect(shared, reference, &write.namespace).await,
+        (Some(resource), Some(reference)) => resource.collect(shared, reference, &write.namespace),
         // Expressions get null.
         _ => Ok(vec![None]),
     }

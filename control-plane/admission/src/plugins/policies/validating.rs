@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::Shared;
 use super::hooks::{Binding, Hook};
 use super::policy::{Policy, Validation};
-use super::selection::{Invocation, Misconfigured, select};
+use super::selection::{Invocation, Misconfigured, load, select};
 use crate::interfaces::Attributes;
 use crate::plugins::activation::ActivationSource;
 use crate::plugins::forbid;
@@ -97,7 +97,7 @@ pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &Attributes
     let mut findings = Findings::default();
     let mut versioned_cache = VersionedAttributesCache::default();
     for selected in select(shared, hooks, write, &lookups).await {
-        let invocation = match selected {
+        let invocation = match load(shared, selected).await {
             Ok(invocation) => invocation,
             Err(found) => {
                 findings.misconfigured(&found);
