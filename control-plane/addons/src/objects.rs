@@ -90,7 +90,13 @@ impl ObjectId {
         match self.kind.as_str() {
             CRD | "Namespace" => 0,
             "ServiceAccount" | "Secret" | "ConfigMap" | "Service" | "LimitRange" | "ResourceQuota" => 1,
-            kind if kind.ends_with("Class") || self.group == "rbac.authorization.k8s.io" => 1,
+            "PriorityClass"
+            | "RuntimeClass"
+            | "StorageClass"
+            | "VolumeAttributesClass"
+            | "IngressClass"
+            | "DeviceClass" => 1,
+            _ if self.group == "rbac.authorization.k8s.io" => 1,
             // They would block the workloads that serve them.
             "APIService" | "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => 3,
             _ => 2,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api_machinery::{ObjectExt, Status, group_version};
+use api_machinery::{KindTable, ObjectExt, Status, group_version};
 use serde_json::Value;
 
 use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
@@ -67,8 +67,7 @@ impl<'a> Pruner<'a> {
         if deletes_its_claims(live) || self.owns_data(live).await? {
             return Ok(Some(Reason::OwnsData));
         }
-        let is_custom = id.group.contains('.') && !id.group.ends_with(".k8s.io");
-        Ok((is_custom && live.finalizers().next().is_some()).then_some(Reason::Finalizer))
+        Ok(has_custom_finalizer(id, live).then_some(Reason::Finalizer))
     }
 
     async fn owns_data(&mut self, object: &Value) -> Result<bool, Status> {
@@ -112,6 +111,11 @@ impl<'a> Pruner<'a> {
     }
 }
 
+/// Returns whether the object is a custom resource with a finalizer.
+fn has_custom_finalizer(id: &ObjectId, object: &Value) -> bool {
+    object.finalizers().next().is_some() && KindTable::all().kind(&id.group, &id.kind).is_none()
+}
+
 /// Returns whether the object is a StatefulSet whose PersistentVolumeClaims are deleted with it. This is read from its retention policy,
 /// because the StatefulSet controller may add the ownerReferences to the claims at any moment.
 fn deletes_its_claims(object: &Value) -> bool {
@@ -128,4 +132,23 @@ fn owners(object: &Value) -> impl Iterator<Item = (String, ObjectId)> {
         };
         (owner.text(&["uid"]).to_owned(), id)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finalizer_protects_a_custom_resource_whatever_its_group_is_called() {
+        for (api_version, kind, expected) in [
+            ("objectstorage.k8s.io/v1alpha1", "BucketClaim", true),
+            ("example.com/v1", "Database", true),
+            ("networking.k8s.io/v1", "Ingress", false),
+            ("apiextensions.k8s.io/v1", CRD, false),
+        ] {
+            let object =
+                serde_json::json!({"apiVersion": api_version, "kind": kind, "metadata": {"finalizers": ["a/b"]}});
+            assert_eq!(has_custom_finalizer(&ObjectId::of(&object), &object), expected, "{kind}");
+        }
+    }
 }
