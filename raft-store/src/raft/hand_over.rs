@@ -28,15 +28,29 @@ pub async fn yield_leadership(
     retry: Duration,
 ) -> Option<()> {
     let mut progress = raft.metrics();
+    let own = progress.borrow_watched().id;
+    let mut predecessor = None;
+    let mut leading = (0, Instant::now());
     loop {
-        let term = leadership.wait_for(|now| now.is_leader || integrity.is_stalled()).await.ok()?.term;
+        let may_yield = |now: &Leadership| {
+            predecessor = now.leader.filter(|id| *id != own).or(predecessor);
+            now.is_leader || integrity.is_stalled()
+        };
+        let term = leadership.wait_for(may_yield).await.ok()?.term;
+        if leading.0 != term {
+            leading = (term, Instant::now());
+        }
         let committed = progress.borrow_and_update().local_committed;
         let successor = match reconfigure.look(raft) {
             Ok((members, mut facts)) if is_witness(&members, facts.leader) || integrity.is_stalled() => {
                 let goal = committed.filter(|id| id.leader_id.term == term);
                 let has_caught_up = |id: &u64| goal.is_some_and(|goal| facts.matched.get(id) >= Some(&goal.index));
                 facts.active.retain(has_caught_up);
-                best_successor(&members, &facts)
+                // The last leader may have left because its entries reach nobody, so the others get a head start.
+                if leading.1.elapsed() < retry {
+                    facts.active.retain(|id| Some(*id) != predecessor);
+                }
+                best_successor(&members, &facts).or_else(|| working_witness(&members, &facts))
             }
             Ok(_) => {
                 leadership.changed().await.ok()?;
@@ -50,12 +64,18 @@ pub async fn yield_leadership(
         };
         tracing::info!(
             to = format_args!("{successor:x}"),
-            "a voter that can serve has caught up with this member: transferring leadership"
+            "another voter has caught up with this member: transferring leadership"
         );
         candidacy.promise(Vote::new(term + 1, successor));
         raft.trigger().transfer_leader(successor).await.ok()?;
         let _ = timeout(retry, leadership.wait_for(|now| now.term > term)).await;
     }
+}
+
+/// Returns the witness if it can succeed a stalled leader. Unlike that leader, it can send its state to a voter that needs a copy.
+fn working_witness(members: &Membership, facts: &Facts) -> Option<u64> {
+    let works = |id: &u64| *id != facts.leader && facts.active.contains(id) && !facts.stalled.contains(id);
+    members.voter_ids().filter(works).find(|id| is_witness(members, *id))
 }
 
 /// Transfers leadership when this leader has committed none of its waiting entries for [`limits::COMMIT_WAIT`], although its heartbeats

@@ -50,6 +50,22 @@ pub fn changed(world: &mut World) {
     world.require_repair(third, at, "Input/output error");
 }
 
+/// Checks that a master which needs a copy of the state gets it from the witness if the other master has stalled while it led.
+pub fn stalled_beside_witness(world: &mut World) {
+    world.settled_voters();
+    world.hosts[0].tampered = true;
+    world.flush_blob(0);
+    world.switch_off(1);
+    world.purge_log();
+    world.break_blobs(0);
+    world.clear_caches(0);
+    let _ = world.put(0, "blob", 0);
+    require_stall(world, 0);
+    world.switch_on(1);
+    world.require_steady_progress(1);
+    world.require_whole(0, &[]);
+}
+
 fn require_stall(world: &mut World, at: usize) {
     world.require("it has stalled", |world| world.is_stalled(at));
     assert!(world.put(at, "probe", 0).is_err(), "a stalled member has acknowledged a write");

@@ -1,10 +1,12 @@
 //! Faults beside which the manual guarantees that writes continue. The seed draws their details, for any cluster of three or more voters.
 
+use std::path::PathBuf;
+
 use raft_store::Error;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use super::routine::{Block, WORK};
+use super::routine::{Block, PURGE, WORK};
 use super::world::{World, name};
 
 /// Damages one or two voters while the cluster needs their votes, and lets routine work reach the damage. Writes must continue unless all
@@ -26,7 +28,7 @@ pub fn work_on_bad_blocks(world: &mut World) {
     let spare = world.random.random_range(0..damaged.len());
     let (running, off) = voters.split_at(voters.len() / 2 + 1 + spare);
     let mut running = running.to_vec();
-    let newest_segments = Vec::from_iter(damaged.iter().filter_map(|at| world.segments(*at).pop()));
+    let ends = Vec::from_iter(damaged.iter().map(|at| LogEnd::of(world, *at)));
     off.iter().for_each(|at| world.require_progress(*at));
     off.iter().for_each(|at| world.switch_off(*at));
 
@@ -36,9 +38,12 @@ pub fn work_on_bad_blocks(world: &mut World) {
     if let Some(second) = damaged.get(1) {
         world.break_block(*second, Block::UnreadableBlob);
     }
+    require_writes(world, &running, damaged);
+    world.clear_caches(damaged[0]);
     let mut work = WORK;
     work.shuffle(&mut world.random);
-    for (what, run) in &work[..world.random.random_range(1..=WORK.len())] {
+    let work = &work[..world.random.random_range(1..=WORK.len())];
+    for (what, run) in work {
         let at = *damaged.choose(&mut world.random).expect("it is not empty");
         world.trace(&format!("{what} at {}", name(at)));
         run(world, at);
@@ -46,7 +51,8 @@ pub fn work_on_bad_blocks(world: &mut World) {
     }
 
     // A voter that returns cannot catch up from a damaged one that has purged its log.
-    if world.random.random() && newest_segments.iter().all(|segment| segment.exists()) {
+    if work.iter().all(|(what, _)| *what != PURGE) && ends.iter().all(|end| end.is_kept(world)) {
+        world.trace("healthy voters make way for those that are behind");
         for (healthy, behind) in running[damaged.len()..].iter_mut().zip(off) {
             world.switch_off(std::mem::replace(healthy, *behind));
             world.switch_on(*behind);
@@ -57,6 +63,29 @@ pub fn work_on_bad_blocks(world: &mut World) {
     damaged[usize::from(block != Block::UnreadableBlob)..].iter().for_each(|at| world.switch_off(*at));
     voters.iter().for_each(|at| world.switch_on(*at));
     world.require_whole(damaged[0], &flipped);
+}
+
+/// Where the log on host `at` once ended.
+struct LogEnd {
+    at: usize,
+    segment: PathBuf,
+    index: u64,
+}
+
+impl LogEnd {
+    fn of(world: &World, at: usize) -> Self {
+        let segment = world.segments(at).pop().expect("it has a log");
+        Self { at, segment, index: world.hosts[at].store().expect("it serves").status().raft_index }
+    }
+
+    /// Returns whether the log is sure to have all later entries, if they are small. It keeps three segments, and no more uncompressed
+    /// bytes than they hold.
+    fn is_kept(&self, world: &World) -> bool {
+        const FEW_ENTRIES: u64 = 200;
+        let index = world.hosts[self.at].store().map(|store| store.status().raft_index);
+        index.is_some_and(|index| index < self.index + FEW_ENTRIES)
+            && world.segments(self.at).iter().rev().take(2).any(|segment| *segment == self.segment)
+    }
 }
 
 fn require_writes(world: &mut World, running: &[usize], damaged: &[usize]) {

@@ -62,6 +62,14 @@ impl World {
         attempts.find(|flipped| !flipped.is_empty()).expect("it has such a file")
     }
 
+    /// Clears the caches that would hide a bad block, by a compaction of one revision.
+    pub fn clear_caches(&mut self, at: usize) {
+        self.attempt(
+            at,
+            |store| async move { store.compact(store.compacted_revision().max(0) + 1, true).await.map(drop) },
+        );
+    }
+
     /// Waits until a repair or a merge has rid the member on host `at` of the `flipped` files, and all members serve.
     pub fn require_whole(&mut self, at: usize, flipped: &[Flipped]) {
         self.require("the damage is gone", |world| {
@@ -95,11 +103,13 @@ impl World {
 /// A piece of routine work: its name, and the function that makes the member on a host do it.
 type Work = (&'static str, fn(&mut World, usize));
 
+pub const PURGE: &str = "a purge of the log";
+
 pub const WORK: [Work; 7] = [
     ("a compaction", compact),
     ("an update", update),
     ("a snapshot", snapshot),
-    ("a purge of the log", purge),
+    (PURGE, purge),
     ("a merge", merge),
     ("a replay of history", replay),
     ("a restart", restart),
