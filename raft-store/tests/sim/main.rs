@@ -32,7 +32,7 @@ use world::World;
 
 const TEST: &str = "invariants_hold_under_random_faults_for_every_seed";
 /// The seeds of an ordinary simulation run.
-const SEEDS: std::ops::Range<u64> = 2..6;
+const SEEDS: std::ops::Range<u64> = 9..13;
 const SECONDS: u64 = 15;
 
 /// The text that precedes the outcome in the output of the simulation run for one seed.
