@@ -43,13 +43,12 @@ pub async fn yield_leadership(
         let committed = progress.borrow_and_update().local_committed;
         let successor = match reconfigure.look(raft) {
             Ok((members, mut facts)) if is_witness(&members, facts.leader) || integrity.is_stalled() => {
+                if let Some(predecessor) = predecessor {
+                    pass_over(predecessor, &members, &mut facts, leading.1.elapsed() < retry);
+                }
                 let goal = committed.filter(|id| id.leader_id.term == term);
                 let has_caught_up = |id: &u64| goal.is_some_and(|goal| facts.matched.get(id) >= Some(&goal.index));
                 facts.active.retain(has_caught_up);
-                // The last leader may have left because its entries reach nobody, so the others get a head start.
-                if leading.1.elapsed() < retry {
-                    facts.active.retain(|id| Some(*id) != predecessor);
-                }
                 best_successor(&members, &facts).or_else(|| working_witness(&members, &facts))
             }
             Ok(_) => {
@@ -69,6 +68,17 @@ pub async fn yield_leadership(
         candidacy.promise(Vote::new(term + 1, successor));
         raft.trigger().transfer_leader(successor).await.ok()?;
         let _ = timeout(retry, leadership.wait_for(|now| now.term > term)).await;
+    }
+}
+
+/// Keeps leadership from returning to the `predecessor` too soon. It may have left because its entries reach nobody, so the others get a
+/// head start while this leader `is_new`. If it is of no use, it stays out while another successor responds, which may need a copy of the
+/// state that the predecessor cannot send.
+fn pass_over(predecessor: u64, members: &Membership, facts: &mut Facts, is_new: bool) {
+    let was_active = facts.active.remove(&predecessor);
+    let awaits_other = !facts.useful.contains(&predecessor) && best_successor(members, facts).is_some();
+    if was_active && !is_new && !awaits_other {
+        facts.active.insert(predecessor);
     }
 }
 
@@ -135,6 +145,26 @@ mod tests {
 
     /// self-repair.md: "transfers leadership, if the other voters are a majority".
     /// self-repair.md: "a leader transfers leadership to a healthy voter if there is one".
+    #[test]
+    fn predecessor_returns_after_a_head_start_if_it_is_useful_or_the_only_choice() {
+        let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));
+        for (active, useful, is_new, returns) in [
+            (&[2, 3][..], 2, true, false),
+            (&[2, 3], 2, false, true),
+            (&[2, 3], 1, false, false),
+            (&[2], 1, false, true),
+        ] {
+            let mut facts = Facts {
+                leader: 1,
+                active: active.iter().copied().collect(),
+                useful: [useful].into(),
+                ..Facts::default()
+            };
+            pass_over(2, &members, &mut facts, is_new);
+            assert_eq!(facts.active.contains(&2), returns, "{active:?} {useful} {is_new}");
+        }
+    }
+
     #[test]
     fn leader_without_commits_yields_only_to_a_majority_that_has_all_committed_entries() {
         let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));
