@@ -143,8 +143,7 @@ mod tests {
     use super::*;
     use crate::raft::MemberInfo;
 
-    /// self-repair.md: "transfers leadership, if the other voters are a majority".
-    /// self-repair.md: "a leader transfers leadership to a healthy voter if there is one".
+    /// self-repair.md: "The witness does not hand back to a damaged master while another master responds".
     #[test]
     fn predecessor_returns_after_a_head_start_if_it_is_useful_or_the_only_choice() {
         let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));
@@ -165,6 +164,8 @@ mod tests {
         }
     }
 
+    /// self-repair.md: "transfers leadership, if the other voters are a majority".
+    /// self-repair.md: "a leader transfers leadership to a healthy voter if there is one".
     #[test]
     fn leader_without_commits_yields_only_to_a_majority_that_has_all_committed_entries() {
         let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));

@@ -1,6 +1,6 @@
 //! The quota of the state. As in etcd, a write beyond it is refused and raises the NOSPACE alarm; reads go on.
 //!
-//! Version 0.5 and older counted compressed bytes, so their states may be far beyond the quota. A state that is counted anew therefore gets
+//! Version 0.5 and older counted compressed bytes, so their states may be far beyond the quota. A state that has to be counted therefore gets
 //! an allowance of half as much again as it uses, which applies until the configured quota reaches it.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/quota.go`.

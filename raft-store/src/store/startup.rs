@@ -14,6 +14,7 @@ use crate::damage::DataError;
 use crate::data_dir::{COMPACT_FORMAT, DataDir, Identity};
 use crate::disk::release_last_reserve;
 use crate::engine::Merges;
+use crate::mvcc::engine::EngineError;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
 use crate::raft::query::{RepairOrder, Report};
 use crate::raft::{FormatUpgrade, LogId};
@@ -70,7 +71,10 @@ async fn try_open(config: Config, options: Options, lacked_space: bool) -> Resul
         if lacked_space || found.verdict != Verdict::Whole {
             release_last_reserve(&startup.config.data_dir);
         }
-        if let Some(order) = startup.await_order(&found).await? {
+        let postponed = startup.postponed_repair(&found);
+        if postponed.is_none()
+            && let Some(order) = startup.await_order(&found).await?
+        {
             return startup.repair(order).await;
         }
         startup.repairs.clear().map_err(unusable(&startup.config))?;
@@ -79,7 +83,13 @@ async fn try_open(config: Config, options: Options, lacked_space: bool) -> Resul
         match assemble(&startup, merges).await {
             // Replaying the log reads blocks that the inspection has not. With other voters, the member stalls instead.
             Err(DataError::Damaged(damage)) => found.verdict = Verdict::Unusable(damage),
-            opened => return opened,
+            Err(error) => return Err(error),
+            Ok(store) => {
+                if let Some(cause) = postponed {
+                    store.inner.view.load().snapshot.engine().note(EngineError::Unreadable(cause));
+                }
+                return Ok(store);
+            }
         }
     }
 }
@@ -138,6 +148,15 @@ impl Startup {
                 Prospect::among(others.count(), members.voter_ids().count())
             }
         }
+    }
+
+    /// Returns the cause of a repair for which this start must not wait, because the cluster may need the member's vote. The running member
+    /// decides on it, as on any bad block.
+    fn postponed_repair(&self, found: &Inspection) -> Option<String> {
+        let Verdict::BadBlock(cause) = &found.verdict else {
+            return None;
+        };
+        (self.repairs.is_unplanned() && self.expected_prospect(found) == Prospect::Now).then(|| cause.clone())
     }
 
     /// If this member's data is damaged or wrong, waits until the leader orders a repair, and returns that order. The repair policy decides

@@ -299,3 +299,24 @@ async fn a_member_that_has_just_joined_is_reported_as_responding() {
     assert!(health.members.iter().all(|member| member.responds), "{health:?}");
     cluster.close().await;
 }
+
+/// self-repair.md: "It votes as soon as it has restarted".
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_a_failed_merge_has_ended_runs_before_it_asks_for_its_repair() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    put(cluster.member(0), "a", "kept").await;
+    let member = cluster.member(0).status().member_id;
+    cluster.shutdown(0).await;
+    let marker = serde_json::json!({
+        "member": member, "number": 1, "defect": "Unreadable", "repair": Repair::default(), "is_unplanned": true,
+    });
+    std::fs::write(cluster.configs[0].data_dir.join("repair.json"), marker.to_string()).unwrap();
+    cluster.start(0).await;
+    assert!(cluster.member(0).has_met_damage(), "the start waited for the repair");
+    within(cluster.member(0).ended()).await;
+    cluster.shutdown(0).await;
+    cluster.start(0).await;
+    assert!(!cluster.member(0).has_met_damage());
+    cluster.check_equal().await;
+    cluster.close().await;
+}
