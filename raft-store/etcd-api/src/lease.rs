@@ -108,7 +108,7 @@ impl Lease for Front {
         &self,
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let response = self.store.lease_leases().await.map_err(status)?;
+        let response = self.store.leases_by_expiry().await.map_err(status)?;
         self.authorize(|access| response.ids.iter().try_for_each(|id| access.lease(Operation::Read, *id))).await?;
         let leases = response.ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header: self.header(response.revision), leases }))

@@ -62,8 +62,15 @@ impl Store {
         self.inner.to_leader.ask(Kind::TimeToLive, body, here, decode).await
     }
 
-    /// Returns all leases in the order of their expiry, as etcd does. Only the leader knows of renewals.
+    /// All leases, in order of their ids.
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse, Error> {
+        let mut response = self.leases_by_expiry().await?;
+        response.ids.sort_unstable();
+        Ok(response)
+    }
+
+    /// Returns all leases in the order of their expiry, as etcd does. Only the leader knows of renewals.
+    pub async fn leases_by_expiry(&self) -> Result<LeaseLeasesResponse, Error> {
         self.inner.read_index.wait().await?;
         Ok(LeaseLeasesResponse { revision: self.revision(), ids: self.inner.lessor.ids() })
     }
