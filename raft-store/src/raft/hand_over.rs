@@ -28,15 +28,28 @@ pub async fn yield_leadership(
     retry: Duration,
 ) -> Option<()> {
     let mut progress = raft.metrics();
+    let own = progress.borrow_watched().id;
+    let mut predecessor = None;
+    let mut leading = (0, Instant::now());
     loop {
-        let term = leadership.wait_for(|now| now.is_leader || integrity.is_stalled()).await.ok()?.term;
+        let may_yield = |now: &Leadership| {
+            predecessor = now.leader.filter(|id| *id != own).or(predecessor);
+            now.is_leader || integrity.is_stalled()
+        };
+        let term = leadership.wait_for(may_yield).await.ok()?.term;
+        if leading.0 != term {
+            leading = (term, Instant::now());
+        }
         let committed = progress.borrow_and_update().local_committed;
         let successor = match reconfigure.look(raft) {
             Ok((members, mut facts)) if is_witness(&members, facts.leader) || integrity.is_stalled() => {
+                if let Some(predecessor) = predecessor {
+                    pass_over(predecessor, &members, &mut facts, leading.1.elapsed() < retry);
+                }
                 let goal = committed.filter(|id| id.leader_id.term == term);
                 let has_caught_up = |id: &u64| goal.is_some_and(|goal| facts.matched.get(id) >= Some(&goal.index));
                 facts.active.retain(has_caught_up);
-                best_successor(&members, &facts)
+                best_successor(&members, &facts).or_else(|| working_witness(&members, &facts))
             }
             Ok(_) => {
                 leadership.changed().await.ok()?;
@@ -50,12 +63,29 @@ pub async fn yield_leadership(
         };
         tracing::info!(
             to = format_args!("{successor:x}"),
-            "a voter that can serve has caught up with this member: transferring leadership"
+            "another voter has caught up with this member: transferring leadership"
         );
         candidacy.promise(Vote::new(term + 1, successor));
         raft.trigger().transfer_leader(successor).await.ok()?;
         let _ = timeout(retry, leadership.wait_for(|now| now.term > term)).await;
     }
+}
+
+/// Keeps leadership from returning to the `predecessor` too soon. It may have left because its entries reach nobody, so the others get a
+/// head start while this leader `is_new`. If it is of no use, it stays out while another successor responds, which may need a copy of the
+/// state that the predecessor cannot send.
+fn pass_over(predecessor: u64, members: &Membership, facts: &mut Facts, is_new: bool) {
+    let was_active = facts.active.remove(&predecessor);
+    let awaits_other = !facts.useful.contains(&predecessor) && best_successor(members, facts).is_some();
+    if was_active && !is_new && !awaits_other {
+        facts.active.insert(predecessor);
+    }
+}
+
+/// Returns the witness if it can succeed a stalled leader. Unlike that leader, it can send its state to a voter that needs a copy.
+fn working_witness(members: &Membership, facts: &Facts) -> Option<u64> {
+    let works = |id: &u64| *id != facts.leader && facts.active.contains(id) && !facts.stalled.contains(id);
+    members.voter_ids().filter(works).find(|id| is_witness(members, *id))
 }
 
 /// Transfers leadership when this leader has committed none of its waiting entries for [`limits::COMMIT_WAIT`], although its heartbeats
@@ -112,6 +142,27 @@ mod tests {
 
     use super::*;
     use crate::raft::MemberInfo;
+
+    /// self-repair.md: "The witness does not hand back to a damaged master while another master responds".
+    #[test]
+    fn predecessor_returns_after_a_head_start_if_it_is_useful_or_the_only_choice() {
+        let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));
+        for (active, useful, is_new, returns) in [
+            (&[2, 3][..], 2, true, false),
+            (&[2, 3], 2, false, true),
+            (&[2, 3], 1, false, false),
+            (&[2], 1, false, true),
+        ] {
+            let mut facts = Facts {
+                leader: 1,
+                active: active.iter().copied().collect(),
+                useful: [useful].into(),
+                ..Facts::default()
+            };
+            pass_over(2, &members, &mut facts, is_new);
+            assert_eq!(facts.active.contains(&2), returns, "{active:?} {useful} {is_new}");
+        }
+    }
 
     /// self-repair.md: "transfers leadership, if the other voters are a majority".
     /// self-repair.md: "a leader transfers leadership to a healthy voter if there is one".
