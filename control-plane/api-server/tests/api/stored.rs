@@ -2,11 +2,12 @@
 //! update.
 
 use api_client::{Client, Informers, ObjectKey, User, Verb};
+use api_server::MemoryStore;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use super::server::start;
+use super::server::{start, start_over};
 use super::watch_resume::events;
 use super::{MAPS, map, pod};
 
@@ -120,6 +121,23 @@ async fn watchers_learn_that_a_running_pod_was_deleted_by_force() {
     });
     let expected = json!([["MODIFIED", "running", 0], ["DELETED", "running", 0], ["DELETED", "unbound", null]]);
     assert_eq!(json!(Vec::from_iter(seen)), expected);
+}
+
+#[tokio::test]
+async fn forced_deletion_removes_a_running_pod_that_the_store_cannot_write_again() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    const MAX_REQUEST_BYTES: usize = 50_000;
+    let first = start().await;
+    let mut large = pod("large");
+    large["spec"]["nodeName"] = "n".into();
+    large["metadata"]["annotations"] = json!({"text": "x".repeat(MAX_REQUEST_BYTES)});
+    first.post(PODS, &large).await.expect("created");
+    let (revision, entries) = first.store.entries();
+    let server = start_over(MemoryStore::with_entries(revision, entries, MAX_REQUEST_BYTES), |_| Vec::new()).await;
+    let path = format!("{PODS}/large");
+    assert_eq!(server.delete(&path, &json!({"gracePeriodSeconds": 30})).await.expect_err("too large").code, 413);
+    server.delete(&path, &json!({"gracePeriodSeconds": 0})).await.expect("deleted");
+    assert!(server.get(&path).await.expect_err("gone").is_not_found());
 }
 
 /// Cluster API repairs an object without managers in this way, and waits until it reads its entry back.

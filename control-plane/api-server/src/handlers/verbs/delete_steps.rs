@@ -16,6 +16,7 @@ use crate::handlers::write::Outcome;
 use crate::handlers::{Core, allocation, write};
 use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
+use crate::storage::errors::is_lack_of_space;
 use crate::storage::store::Entry;
 
 pub(super) const ORPHAN: &str = "orphan";
@@ -247,11 +248,13 @@ pub(super) async fn carry_out(
         Step::Remove => finish(core, cx, resource, current, object, dry_run).await,
         Step::Nothing => Ok(Outcome::Unchanged),
         Step::Mark(marked) => store_marked(core, cx, resource, current, unparsed, marked, dry_run).await,
-        Step::Force(marked) => match store_marked(core, cx, resource, current, unparsed, marked, dry_run).await? {
-            Outcome::Done(json) if !dry_run => {
+        Step::Force(marked) => match store_marked(core, cx, resource, current, unparsed, marked, dry_run).await {
+            Ok(Outcome::Done(json)) if !dry_run => {
                 finish(core, cx, resource, &written(current, json)?, object, false).await
             }
-            outcome => Ok(outcome),
+            // The removal needs no space, and is the way to free some.
+            Err(status) if is_lack_of_space(&status) => finish(core, cx, resource, current, object, dry_run).await,
+            outcome => outcome,
         },
     }
 }
