@@ -26,6 +26,8 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
                       ?labelSelector=kubernetes.io%2Fservice-name%3Dkubernetes";
 /// The wait before a write that failed is tried again.
 const RETRY: Duration = Duration::from_millis(300);
+/// How often endpoints that were deleted or changed are repaired. It is upstream's interval.
+const RESYNC: Duration = Duration::from_secs(10);
 
 /// The API addresses of the live masters, by name.
 pub type LivingMasters = watch::Receiver<BTreeMap<String, SocketAddr>>;
@@ -42,7 +44,7 @@ pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationT
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
-            if living.changed().await.is_err() {
+            if matches!(tokio::time::timeout(RESYNC, living.changed()).await, Ok(Err(_))) {
                 return std::future::pending().await;
             }
         }

@@ -1,11 +1,12 @@
 //! The bootstrap objects of every cluster: namespaces, priority classes, the service network and the `kubernetes` Service. Missing ones are
-//! created at every start.
+//! created at every start, and again if they are deleted.
 //!
 //! Upstream: `pkg/controlplane/controller/systemnamespaces`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use api_client::{Backend, Call, User, Verb};
+use api_client::{Backend, Call, ObjectReader, User, Verb};
 use api_machinery::{ObjectExt, Status};
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -15,6 +16,8 @@ use serde_json::{Value, json};
 use crate::handlers::{Core, allocation};
 
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
+/// How often deleted objects are looked for. Upstream has the same interval for the Service.
+const RESYNC: Duration = Duration::from_secs(10);
 
 /// Creates the bootstrap objects that are missing.
 ///
@@ -32,6 +35,24 @@ pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
     let endpoints = own_endpoints(core);
     try_join_all(endpoints.iter().map(|(path, object)| ensure(&backend, path, object))).await?;
     Ok(())
+}
+
+/// Creates deleted bootstrap objects again. For example, `kubectl delete all --all` deletes the `kubernetes` Service. Never returns.
+pub(crate) async fn keep(core: Arc<Core>, reader: Arc<dyn ObjectReader>) {
+    let objects = objects(&core);
+    let backend = crate::loopback::Loopback::for_bootstrap(core);
+    loop {
+        tokio::time::sleep(RESYNC).await;
+        for (path, object) in &objects {
+            let group = object.api_version().split_once('/').map_or("", |(group, _)| group);
+            let plural = path.rsplit('/').next().unwrap_or_default();
+            if reader.get(group, plural, object.namespace(), object.name()).is_none()
+                && let Err(status) = ensure(&backend, path, object).await
+            {
+                tracing::warn!(%status, plural, name = object.name(), "failed to create a deleted object again; retrying");
+            }
+        }
+    }
 }
 
 /// Returns the initial endpoints of the `kubernetes` Service, which point to this API server. Afterwards the leader keeps the endpoints up

@@ -348,3 +348,26 @@ fn master_in_a_crash_loop_serves_the_api_without_controllers_and_hands_them_to_a
     let _second = Machine::start(network.host(12)?, "server", "second", &flags)?;
     eventually("the other master runs the controllers", WAIT_TIMEOUT, account).map(drop)
 }
+
+#[test]
+fn deleted_objects_that_the_cluster_needs_come_back_without_a_restart() -> Result<()> {
+    const OBJECTS: &[&str] =
+        &["endpoints/kubernetes endpointslice/kubernetes service/kubernetes namespace/kube-node-lease"];
+    let network = Network::new()?;
+    let flags = ["--disable-agent".to_owned()];
+    let mut master = Machine::start(network.host(11)?, "server", "first", &flags)?;
+    let kubectl = master.kubectl()?;
+    let uids = |objects: &str| kubectl.run(&format!("get {objects} -o jsonpath={{.items[*].metadata.uid}}"));
+    eventually("the controllers run", WAIT_TIMEOUT, || kubectl.run("get serviceaccount default"))?;
+    let mut deleted = String::new();
+    for objects in OBJECTS {
+        deleted += &eventually("they exist", WAIT_TIMEOUT, || uids(objects))?;
+        kubectl.run(&format!("delete {objects} --wait=false"))?;
+    }
+    eventually("they are created again", WAIT_TIMEOUT, || {
+        for objects in OBJECTS {
+            ensure!(uids(objects)?.split(' ').all(|uid| !deleted.contains(uid)), "one of {objects} is not gone yet");
+        }
+        Ok(())
+    })
+}
