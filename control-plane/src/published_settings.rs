@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::config::ControlPlaneConfig;
 
 const NAMESPACE: &str = "kube-system";
-const NAME: &str = "xebec-config";
+pub(crate) const NAME: &str = "xebec-config";
 
 /// Creates or updates the objects that publish the cluster's settings. Every master has the same settings, so their writes agree.
 ///

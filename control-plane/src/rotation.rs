@@ -32,6 +32,11 @@ pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>, 
                 return;
             },
             Ok(()) = settings.changed() => {}
+            () = rotation.objects.wait_for_deletion(), if is_published => {
+                is_published = false;
+                has_changed = false;
+                continue;
+            }
             // A further change does not wait for objects that cannot be written.
             () = rotation.objects.ensure(), if !is_published => {
                 if has_changed {

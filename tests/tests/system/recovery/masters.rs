@@ -351,8 +351,10 @@ fn master_in_a_crash_loop_serves_the_api_without_controllers_and_hands_them_to_a
 
 #[test]
 fn deleted_objects_that_the_cluster_needs_come_back_without_a_restart() -> Result<()> {
-    const OBJECTS: &[&str] =
-        &["endpoints/kubernetes endpointslice/kubernetes service/kubernetes namespace/kube-node-lease"];
+    const OBJECTS: &[&str] = &[
+        "endpoints/kubernetes endpointslice/kubernetes service/kubernetes namespace/kube-node-lease",
+        "configmap/xebec-config configmap/extension-apiserver-authentication --namespace=kube-system",
+    ];
     let network = Network::new()?;
     let flags = ["--disable-agent".to_owned()];
     let mut master = Machine::start(network.host(11)?, "server", "first", &flags)?;
