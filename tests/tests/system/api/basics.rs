@@ -221,3 +221,12 @@ fn server_that_cannot_start_prints_the_reason_in_one_line() -> Result<()> {
     contains(&start(cluster.data_dir(), 0)?, "in use by another process")?;
     Ok(())
 }
+
+#[test]
+fn service_with_hundreds_of_node_ports_can_be_created_and_deleted() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = cluster.kubectl()?;
+    let ports = Vec::from_iter((1..=200).map(|port| format!("--tcp={port}"))).join(" ");
+    kubectl.run(&format!("create service nodeport media {ports}"))?;
+    kubectl.run("delete service media").map(drop)
+}
