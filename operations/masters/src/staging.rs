@@ -216,11 +216,14 @@ pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     Ok(aside)
 }
 
-/// Recursively copies a store's data directory from `from` to `to`, and syncs the copy to disk.
+/// Recursively copies a store's data directory from `from` to `to`, without the old data in its `lost+found`, and syncs the copy to disk.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     private_folder(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
+        if entry.file_name() == LOST_AND_FOUND {
+            continue;
+        }
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         // RocksDB never changes such a file.
         let is_table = from.extension().is_some_and(|end| end == "sst" || end == "blob");
@@ -296,6 +299,17 @@ mod tests {
             assert_eq!(read(&server.join(plan.aside)), ["old", "", "old", ""]);
             assert!(!server.join(STAGING).exists());
         }
+    }
+
+    #[test]
+    fn copy_of_a_store_leaves_out_the_stores_that_it_has_replaced() {
+        let server = tempfile::tempdir().unwrap();
+        for name in ["store/data", "store/lost+found/replaced/time/store/data"] {
+            write_private(&server.path().join(name), "old").unwrap();
+        }
+        let aside = copy_aside(server.path(), "store").unwrap();
+        assert!(aside.join("store/data").exists());
+        assert!(!aside.join("store/lost+found").exists());
     }
 
     #[test]
