@@ -32,9 +32,10 @@ impl Store {
         self.inner.disk.refuses_writes() || self.inner.view.load().alarms.has(AlarmKind::NoSpace)
     }
 
-    /// Returns the quota that this member enforces, in bytes, or 0 if it has none.
+    /// Returns the quota that this member enforces, in bytes, or 0 if it has none. It enforces none while damage keeps it from removing
+    /// compacted history, because its alarm would then stop the writes of all members for good.
     pub fn quota_bytes(&self) -> u64 {
-        self.inner.quota.bytes()
+        if self.inner.cleaned.borrow().stopped_at.is_some() { 0 } else { self.inner.quota.bytes() }
     }
 
     /// Returns the quota that this member enforces if it is larger than [`Config::quota_backend_bytes`]. After a restore, or an upgrade from
@@ -103,7 +104,7 @@ impl Store {
         if self.inner.disk.refuses_writes() && !self.uses_reserve {
             return Err(Error::NoSpace);
         }
-        if self.inner.quota.admits(cost, || self.used_bytes()) {
+        if self.inner.quota.admits(cost, || self.used_bytes()) || self.quota_bytes() == 0 {
             return Ok(());
         }
         let alarm = Alarm { member_id: self.inner.data_dir.identity.member_id, kind: AlarmKind::NoSpace };

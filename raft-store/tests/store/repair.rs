@@ -239,6 +239,7 @@ async fn sole_member_with_damaged_history_keeps_serving_and_ends_watches_of_that
     let repair = r#"{"cause":"a merge failed","started_unix_seconds":1,"finished_unix_seconds":null,"old_data":null}"#;
     let marker = format!(r#"{{"member":{member},"number":1,"defect":"Unreadable","repair":{repair}}}"#);
     fs::write(cluster.configs[0].data_dir.join("repair.json"), marker).unwrap();
+    cluster.configs[0].quota_backend_bytes = 100_000;
     cluster.start(0).await;
     let store = cluster.member(0);
     let newest = put(store, "b", "later").await;
@@ -246,6 +247,7 @@ async fn sole_member_with_damaged_history_keeps_serving_and_ends_watches_of_that
     let ended = within(store.watch(request).unwrap().next()).await.unwrap_err();
     assert!(matches!(ended, WatchError::Compacted { compact_revision } if compact_revision > damaged), "{ended}");
     assert!(matches!(within(store.compact(newest, true)).await, Err(Error::Storage(_))));
+    put(store, "beyond-the-quota", &"v".repeat(200_000)).await;
     put(store, "a", "newest").await;
     assert_eq!(get(store, "a").await.unwrap().0, "newest");
     cluster.close().await;

@@ -125,6 +125,8 @@ impl Joined {
     pub async fn open(&self, folder: &Path, timers: Option<Timers>, health: &health::Health) -> Result<Store> {
         let mut config = Config::new(folder.join("store"));
         config.name.clone_from(&self.name);
+        // The masters enforce theirs, and the witness has no flag for it.
+        config.quota_backend_bytes = 0;
         config.bootstrap = Bootstrap::Existing { members: self.members.clone() };
         config.peer_urls = vec![peer_url(self.address.ip(), self.address.port())];
         config.listen_peer_urls = config.peer_urls.clone();
