@@ -49,6 +49,11 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
     }
 }
 
+/// Returns whether validation has rejected a write. An admission policy uses the same code, but names no field.
+fn has_invalid_field(status: &Status) -> bool {
+    status.code == 422 && status.details.iter().flat_map(|details| &details.causes).any(|cause| !cause.field.is_empty())
+}
+
 /// Reconciles the cluster DNS Service: creates it, adds its second IP family, or removes it if `--disable coredns` is set. The Service has
 /// no selector, because no pod backs it. An existing Service with a selector, or with other labels or ports, belongs to the user and is
 /// left alone.
@@ -102,7 +107,7 @@ pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), S
         // Another master was faster.
         Err(status) if status.is_already_exists() || status.is_not_found() => Ok(()),
         // Such as when another Service has the address, which must not keep a master from starting.
-        Err(status) if status.code == 422 => {
+        Err(status) if has_invalid_field(&status) => {
             tracing::warn!(%status, "cannot write the Service kube-system/kube-dns");
             Ok(())
         }

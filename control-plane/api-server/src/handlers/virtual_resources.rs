@@ -100,12 +100,12 @@ fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<
     cx.warn("v1 ComponentStatus is deprecated in v1.19+");
     let problems = core.health.problems();
     let item = |name: &str| {
-        let own = match name {
-            "etcd-0" => "disk",
-            "controller-manager" => "controllers",
-            name => name,
+        let own: &[&str] = match name {
+            "etcd-0" => &["disk"],
+            "controller-manager" => &["controllers", "controller-backoff", "leader-start"],
+            _ => &["controller-backoff", "leader-start"],
         };
-        let counts = |check: &str| check == ETCD || check == name || check == own;
+        let counts = |check: &str| check == ETCD || check == name || own.contains(&check);
         let problem = problems.iter().find(|problem| counts(&problem.check));
         let condition = match problem {
             None => json!({"type": "Healthy", "status": "True", "message": "ok"}),

@@ -338,6 +338,7 @@ fn master_in_a_crash_loop_serves_the_api_without_controllers_and_hands_them_to_a
     shows(&first, "controller-backoff: this master has crashed 9 times")?;
     eventually("it is ready", WAIT_TIMEOUT, || contains(&curl(&first.host, "/readyz")?, " 200"))?;
     let kubectl = first.kubectl()?;
+    contains(&kubectl.run("get componentstatus scheduler")?, "Unhealthy")?;
     kubectl.run("create namespace late")?;
     let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
     let account = || kubectl.run("get serviceaccount default --namespace=late");

@@ -97,7 +97,10 @@ impl Dispatcher {
                     metrics::rejected(call, "calling_webhook_error", code);
                     let why = format!("failed calling webhook {name}: {reason}");
                     let cause = format!("the configuration {} rejects writes: {why}", webhook.configuration);
-                    self.failing.record(&webhook.last_failure, cause);
+                    // A client's own short timeout says nothing about the webhook.
+                    if write.deadline.is_none_or(|deadline| Instant::now() < deadline) {
+                        self.failing.record(&webhook.last_failure, cause);
+                    }
                     return Err(Status::internal_error(why));
                 }
                 metrics::failed_open(call);
