@@ -230,3 +230,34 @@ fn service_with_hundreds_of_node_ports_can_be_created_and_deleted() -> Result<()
     kubectl.run(&format!("create service nodeport media {ports}"))?;
     kubectl.run("delete service media").map(drop)
 }
+
+#[test]
+fn health_check_names_a_silent_webhook_only_after_its_own_timeout() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = cluster.kubectl()?;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("https://{}", silent.local_addr()?);
+    let webhook = |resource: &str, seconds: u32| {
+        serde_json::json!({"name": format!("{resource}.example.com"), "clientConfig": {"url": url}, "timeoutSeconds": seconds,
+            "sideEffects": "None", "admissionReviewVersions": ["v1"],
+            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": [resource]}]})
+    };
+    let webhooks = [webhook("limitranges", 30), webhook("resourcequotas", 1)];
+    let configuration = serde_json::json!({"metadata": {"name": "silent"}, "webhooks": webhooks}).to_string();
+    kubectl.run_with(
+        "create --raw /apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations -f -",
+        &configuration,
+    )?;
+    let health = eventually("a webhook is named", Duration::from_secs(60), || {
+        for path in ["limitranges?timeout=500ms", "resourcequotas"] {
+            kubectl.fail(
+                &format!("create --raw /api/v1/namespaces/default/{path} -f -"),
+                r#"{"metadata": {"generateName": "a"}}"#,
+            )?;
+        }
+        let health = kubectl.run("get --raw /readyz?verbose")?;
+        contains(&health, "resourcequotas.example.com").map(|()| health)
+    })?;
+    ensure!(!health.contains("limitranges"), "{health}");
+    Ok(())
+}

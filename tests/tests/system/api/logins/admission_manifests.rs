@@ -47,8 +47,11 @@ fn master_starts_and_runs_its_controllers_whatever_a_policy_or_a_quota_rejects()
     kubectl.run("create quota full -n kube-system --hard=configmaps=0,count/roles.rbac.authorization.k8s.io=0")?;
     kubectl.run("delete configmap kubelet-config -n kube-system")?;
     kubectl.run(&format!("delete {ROLE}"))?;
+    kubectl.run("delete service kube-dns -n kube-system")?;
     cluster.stop()?;
-    std::fs::write(&manifest, forbidding("kubeadm-config"))?;
+    let forbidding_services = forbidding("kubeadm-config").replace("validatingadmissionpolicybindings", "services");
+    let forbidding_dns = forbidding_services.replace("name != ", "name != 'kube-dns' && object.metadata.name != ");
+    std::fs::write(&manifest, forbidding_dns)?;
     cluster.spawn()?;
     cluster.wait_ready()?;
 
@@ -56,6 +59,8 @@ fn master_starts_and_runs_its_controllers_whatever_a_policy_or_a_quota_rejects()
     kubectl.run("create namespace new")?;
     eventually("the controllers run", WAIT_TIMEOUT, || kubectl.run("get serviceaccount default -n new"))?;
     shows(&cluster, "[!]bootstrap-objects")?;
+    shows(&cluster, "the name is forbidden")?;
+    std::fs::write(&manifest, forbidding("kubeadm-config"))?;
     shows(&cluster, "\"kubelet-config\" is forbidden: exceeded quota: full")?;
     kubectl.run("delete quota full -n kube-system")?;
     shows(&cluster, "[+]bootstrap-objects")?;
