@@ -181,6 +181,10 @@ impl Repairs {
     /// Records `defect` in a marker file, so that the member is repaired at its next start.
     pub fn require(&self, defect: Defect, cause: &str) {
         self.note(defect, cause);
+        self.ask_for_restart();
+    }
+
+    fn ask_for_restart(&self) {
         match self.save_marker() {
             Ok(()) => RESTART_WANTED.store(true, Ordering::SeqCst),
             Err(error) => {
@@ -319,7 +323,7 @@ impl Repairs {
         if let Some(damage) = error.damage() {
             self.note(Defect::Unreadable, &damage.to_string());
             self.marker.lock().as_mut().expect("it was just noted").is_unplanned = true;
-            self.require(Defect::Unreadable, &damage.to_string());
+            self.ask_for_restart();
         }
         end_after_write(what, error)
     }

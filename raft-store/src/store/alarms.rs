@@ -104,6 +104,7 @@ impl Store {
         if self.inner.disk.refuses_writes() && !self.uses_reserve {
             return Err(Error::NoSpace);
         }
+        self.inner.quota.settle_when_caught_up(&self.inner.read_index, &self.inner.view).await?;
         if self.inner.quota.admits(cost, || self.used_bytes()) || self.quota_bytes() == 0 {
             return Ok(());
         }

@@ -70,6 +70,7 @@ pub async fn assemble(startup: &Startup, merges: Merges) -> Result<Store, DataEr
     if is_alone {
         await_lead(leadership.clone()).await?;
     }
+    background.push(shared.settle_quota(read_index.clone(), config.heartbeat));
     let to_leader = ToLeader {
         peers: node.peers.clone(),
         leadership: leadership.clone(),
@@ -235,6 +236,17 @@ impl Shared {
             }
         });
         (receiver, vec![cleaner, dispatcher])
+    }
+
+    /// Starts the task that makes the quota's allowance final, also on a member through which nobody writes.
+    fn settle_quota(&self, reads: ReadIndex, retry: Duration) -> JoinHandle<()> {
+        let quota = self.quota.clone();
+        let view = self.view.clone();
+        tokio::spawn(async move {
+            while quota.settle_when_caught_up(&reads, &view).await.is_err() {
+                tokio::time::sleep(retry).await;
+            }
+        })
     }
 
     fn monitor_disk(

@@ -21,6 +21,9 @@ fn put_uncounted(engine: &Engine, bytes: u64) {
 fn start(engine: &Engine, configured: u64) -> (u64, u64) {
     let quota = Quota::new(configured * KIB);
     quota.adopt(engine).unwrap();
+    if quota.is_provisional.load(Ordering::SeqCst) {
+        quota.settle(engine).unwrap();
+    }
     (usage::load(engine).unwrap().unwrap() / KIB, quota.bytes() / KIB)
 }
 
