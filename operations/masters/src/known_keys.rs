@@ -1,8 +1,9 @@
-//! Records which version of the cluster's keys and pre-shared tokens this master has seen last.
+//! Records which version of the cluster's keys and tokens this master has seen last.
 //!
 //! A restore, a reset or a repair can give the store an older version, with credentials that were revoked since. Such an entry has a lower
 //! modification revision than the recorded one, because revisions also grow across restores. The master then writes its own version back.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use file_util::atomic_file;
@@ -20,6 +21,10 @@ pub struct Known {
     pub tokens_revision: i64,
     /// A copy of the store's record of pre-shared tokens, in which they are encrypted.
     pub tokens: serde_json::Value,
+    /// The revision at which `join_tokens` were the only bootstrap tokens, or 0 if that is not known.
+    pub join_tokens_revision: i64,
+    /// The revision of each one's creation.
+    pub join_tokens: BTreeSet<i64>,
 }
 
 impl Known {

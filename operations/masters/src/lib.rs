@@ -24,6 +24,7 @@ mod contents;
 pub mod copy;
 mod crash_loop;
 pub mod data_dir;
+mod deleted_tokens;
 pub mod diff;
 mod disk;
 mod embedded_store;

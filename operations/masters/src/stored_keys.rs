@@ -17,7 +17,7 @@ use raft_store::{
 use super::bundle::Bundle;
 use super::known_keys::Known;
 use super::staging::Staging;
-use super::{encryption, server_token};
+use super::{deleted_tokens, encryption, server_token};
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::{self as tokens, server_token_of};
 
@@ -41,6 +41,7 @@ struct StoredKeys {
 /// certificates. Returns whether any file changed.
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     tokens::keep_newest(store, server).await?;
+    deleted_tokens::keep_deleted(store, server).await?;
     for _ in 0..ATTEMPTS {
         let Some(StoredKeys { bundle, revision }) = kept(store, server).await? else {
             return Ok(false);
@@ -151,9 +152,10 @@ fn is_over(error: &anyhow::Error) -> bool {
 }
 
 async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> Result<()> {
-    let watch = |key: Bytes| store.watch(WatchRequest { range: KeyRange::single(key), ..WatchRequest::default() });
-    let mut key_changes = watch(Bytes::from_static(KEY))?;
-    let mut token_changes = watch(tokens::KEY)?;
+    let watch = |range| store.watch(WatchRequest { range, ..WatchRequest::default() });
+    let mut key_changes = watch(KeyRange::single(KEY))?;
+    let mut token_changes = watch(KeyRange::single(tokens::KEY))?;
+    let mut join_token_changes = watch(deleted_tokens::range())?;
     loop {
         // Read after the watch has begun, so that none is missed.
         *due |= adopt(store, server).await?;
@@ -165,6 +167,7 @@ async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> 
         let change = tokio::select! {
             change = key_changes.next() => change,
             change = token_changes.next() => change,
+            change = join_token_changes.next() => change,
         };
         if change.is_err() {
             // Closed or compacted away: a read says which. What it finds new is due.

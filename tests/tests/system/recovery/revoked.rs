@@ -30,7 +30,10 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
     let server = master.data_dir().join("server");
     let kubectl = master.kubectl()?;
     kubectl.run("create secret generic kept --from-literal=key=value")?;
+    let leaked = token(&master.kubeconfig(), &["create", "--description=leaked"])?;
+    token(&master.kubeconfig(), &["create", "--description=wanted"])?;
     let snapshot = on(&master, &["snapshot", "save"])?;
+    token(&master.kubeconfig(), &["delete", leaked.trim()])?;
     token(&master.kubeconfig(), &["rotate", "--new-token", NEW_TOKEN])?;
     for (rotation, lost_files) in
         [("rotate-service-account-key", &["store/store.json"][..]), ("rotate-ca", &["store/store.json", "token"])]
@@ -51,6 +54,8 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
             contains(&check_join(&master, NEW_TOKEN)?, "ok       token")
         })?;
         contains(&check_join(&master, OLD_TOKEN)?, "ERROR    token")?;
+        let listed = token(&master.kubeconfig(), &["list"])?;
+        ensure!(listed.contains("wanted") && !listed.contains("leaked"), "{listed}");
     }
     Ok(())
 }
