@@ -10,6 +10,7 @@ mod join;
 mod renew;
 mod request;
 pub(crate) mod settings;
+mod summary;
 mod token_client;
 mod trust;
 
@@ -30,6 +31,7 @@ use request::{Purpose, Subject};
 
 pub(crate) use cluster_settings::ClusterSettings;
 pub use settings::saved_settings;
+pub use summary::CertificateSummary;
 pub use token_client::TokenClient;
 pub use trust::{CertificateError, cluster_ca, key_hash, pem_der, pem_key_hash};
 

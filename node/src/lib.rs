@@ -45,8 +45,8 @@ pub use node_server::healthz::serve_healthz;
 
 pub use agent::run;
 pub use enroll::{
-    CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange, TokenSource,
-    cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
+    CertificateError, CertificateSummary, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
+    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
 };
 pub use halt::{halt, wipe};
 pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};

@@ -114,20 +114,21 @@ impl Files {
         read(&self.ca())
     }
 
+    /// Returns the certificates of the CAs that the node trusts, in PEM.
+    pub(super) fn read_ca(&self) -> Result<String, EnrollError> {
+        fs::read_to_string(self.ca()).map_err(|source| EnrollError::File { path: self.ca(), source })
+    }
+
     /// Returns the hashes of the CA certificates that the node trusts.
     pub(super) fn ca_hashes(&self) -> Result<Vec<[u8; 32]>, EnrollError> {
-        let path = self.ca();
-        let held = fs::read_to_string(&path).map_err(|source| EnrollError::File { path: path.clone(), source })?;
-        let bad = |source| EnrollError::CertificateFile { path: path.to_path_buf(), source };
-        let hashed = super::trust::hashed(&held).map_err(bad)?;
+        let bad = |source| EnrollError::CertificateFile { path: self.ca(), source };
+        let hashed = super::trust::hashed(&self.read_ca()?).map_err(bad)?;
         Ok(hashed.into_iter().map(|(hash, _)| hash).collect())
     }
 
     /// Writes `pem` to the CA file if it differs, and returns whether it did.
     pub(super) fn replace_ca(&self, pem: &str) -> Result<bool, EnrollError> {
-        let path = self.ca();
-        let held = fs::read_to_string(&path).map_err(|source| EnrollError::File { path, source })?;
-        if held == pem {
+        if self.read_ca()? == pem {
             return Ok(false);
         }
         self.write_ca(pem).map(|()| true)

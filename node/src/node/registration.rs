@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::enroll::settings;
+use crate::enroll::{CertificateSummary, settings};
 use crate::node_key;
 use crate::node_key::NodeKey;
 
@@ -127,8 +127,8 @@ pub(crate) struct Registrar {
     client: Client,
     config: Arc<AgentConfig>,
     architecture: &'static str,
-    /// Whether to wait instead of exiting when the node's name is taken. A master waits, since its API is needed to free the name.
-    waits_for_name: bool,
+    /// Whether the agent is part of a master. It then waits instead of exiting when its name is taken, since its API must free the name.
+    is_master: bool,
     check: Check,
     public_key: OnceLock<String>,
     restores: Mutex<Restores>,
@@ -141,19 +141,14 @@ pub(crate) struct Registrar {
 }
 
 impl Registrar {
-    pub(crate) fn new(
-        client: Client,
-        config: Arc<AgentConfig>,
-        architecture: &'static str,
-        waits_for_name: bool,
-    ) -> Self {
+    pub(crate) fn new(client: Client, config: Arc<AgentConfig>, architecture: &'static str, is_master: bool) -> Self {
         let mut unseen = Node::default();
         unseen.metadata.name = Some(config.node_name.clone());
         let fix = "see `xebec status` on a master, and the agent's other checks";
         Self {
             client,
             architecture,
-            waits_for_name,
+            is_master,
             check: config.health.check("node", fix),
             public_key: OnceLock::new(),
             restores: Mutex::default(),
@@ -187,7 +182,7 @@ impl Registrar {
         loop {
             let is_pending = first_uid.is_none();
             let pause = match self.reconcile().await {
-                Err(Error::NameTaken(taken)) if !(is_pending && self.waits_for_name) => {
+                Err(Error::NameTaken(taken)) if !(is_pending && self.is_master) => {
                     return tasks.end(Err(taken.into())).await;
                 }
                 Err(Error::Api(source)) if api::code(&source) == Some(422) && is_pending => {
@@ -365,7 +360,10 @@ impl Registrar {
         let config = &self.config;
         let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();
         let is_external = config.kubelet.external_cloud_provider;
+        // A master issues its node's certificates itself.
+        let certificate = if self.is_master { None } else { CertificateSummary::annotation(&config.data_dir) };
         BTreeMap::from([
+            (CertificateSummary::ANNOTATION, certificate),
             (self_fence::ANNOTATION, config.self_fence.then(|| "true".into())),
             (CONTROLLER_ATTACHES, Some("true".into())),
             (node_key::ANNOTATION, key.map(str::to_owned)),

@@ -3,22 +3,25 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/certs.go`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use futures::future::join_all;
 use k8s_openapi::jiff::Timestamp;
-use kube::Client;
+use kube::{Client, ResourceExt};
 use masters::CERTIFICATES_PATH as PATH;
 use serde::Deserialize;
 
 use crate::cluster::ClusterAccess;
-use crate::member;
+use crate::credentials::{self, Credential};
+use crate::{member, status};
 
 /// The timeout for asking one master for its CAs and keys. A master that does not respond in time counts as not having applied a rotation.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the end of a CA's rotation waits for Ready nodes, which report a new certificate within 30 s.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The CAs and service account keys that one master reports.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -113,8 +116,8 @@ pub async fn change(cluster: &ClusterAccess, client: &Client, what: &str, step: 
                 behind.join(", ")
             );
         }
-        if what == "ca" {
-            confirm_lockout(client).await?;
+        if what == "ca" && own.authorities.len() > 1 {
+            confirm_lockout(client, &own.authorities[0].id).await?;
         }
     }
     let request = http::Request::post(format!("{PATH}/{what}/{step_name}")).body(Vec::new())?;
@@ -123,17 +126,24 @@ pub async fn change(cluster: &ClusterAccess, client: &Client, what: &str, step: 
     Ok(())
 }
 
-/// Names the nodes that may not have the new CA, and that the end of the rotation would lock out. At a terminal, it asks for confirmation.
-async fn confirm_lockout(client: &Client) -> Result<()> {
-    let nodes = crate::status::nodes(client).await?;
-    let absent = nodes.iter().filter(|node| !corev1_helpers::is_node_ready(node));
-    let absent = Vec::from_iter(absent.filter_map(|node| node.metadata.name.as_deref()));
-    if absent.is_empty() {
+/// Waits for the running nodes to get certificates of the CA with the id `ca`. Then it names the nodes that the end of the rotation would
+/// lock out, and at a terminal asks for confirmation.
+async fn confirm_lockout(client: &Client, ca: &str) -> Result<()> {
+    let deadline = Instant::now() + RENEWAL_TIMEOUT;
+    let behind = loop {
+        let mut nodes = status::nodes(client).await?;
+        nodes.retain(|node| credentials::needs_other_ca(node, ca));
+        if !nodes.iter().any(corev1_helpers::is_node_ready) || Instant::now() > deadline {
+            break nodes;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    };
+    if behind.is_empty() {
         return Ok(());
     }
     eprintln!(
-        "warning: these nodes are not Ready, and each needs a new token to join again if it has been off since the rotation began: {}",
-        absent.join(", ")
+        "warning: these nodes have reported no certificate of the new CA, and without one they need a new token to join again: {}",
+        Vec::from_iter(behind.iter().map(ResourceExt::name_any)).join(", ")
     );
     crate::prompt::confirm_at_terminal("Finish the rotation?")
 }
@@ -151,7 +161,16 @@ pub async fn show(cluster: &ClusterAccess, client: &Client) -> Result<()> {
         };
         masters.add_row([name.as_str(), state]);
     }
-    println!("{masters}");
+    println!("{masters}\n");
+    let mut all = credentials::of_master(client).await?;
+    all.extend(status::cached_nodes(client).await?.iter().filter_map(Credential::of_node));
+    all.sort_by_key(|credential| credential.not_after);
+    let mut expiries = Table::new();
+    expiries.load_preset(NOTHING).set_header(["CERTIFICATE", "EXPIRES"]);
+    for credential in all {
+        expiries.add_row([&credential.name, &credential.last_day()]);
+    }
+    println!("{expiries}");
     Ok(())
 }
 

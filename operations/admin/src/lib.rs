@@ -5,6 +5,7 @@
 
 pub mod certificate;
 pub mod cluster;
+mod credentials;
 pub mod errors;
 pub mod explain_connection;
 pub mod history;

@@ -27,7 +27,7 @@ use crate::cluster::{ClusterAccess, Connection};
 use crate::errors::{describe, is_forbidden};
 use crate::{Output, certificate};
 use local::Local;
-pub use nodes::list as nodes;
+pub use nodes::{list as nodes, list_cached as cached_nodes};
 pub use rows::all as rows;
 
 /// The timeout after which a server that has not responded counts as not ready.

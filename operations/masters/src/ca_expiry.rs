@@ -8,14 +8,14 @@ use health::Health;
 /// How long before a CA's expiry the health check begins to fail.
 const WARNING_TIME: Duration = Duration::from_secs(120 * SECONDS_PER_DAY);
 const SECONDS_PER_DAY: u64 = 24 * 3600;
-const PERIOD: Duration = Duration::from_secs(10);
+const PERIOD: Duration = Duration::from_secs(60);
 const OF_STORE_FIX: &str = "make new CAs for the store and the front proxy (docs/operations.md)";
-/// The certificate of each CA below `DATA_DIR/server`, and how to replace that CA.
+/// The name of each CA, and how to replace it.
 const AUTHORITIES: [(&str, &str); 4] = [
-    ("tls/ca.crt", "run `xebec certificate rotate-ca`"),
-    ("tls/etcd/peer-ca.crt", OF_STORE_FIX),
-    ("tls/etcd/server-ca.crt", OF_STORE_FIX),
-    ("tls/front-proxy-ca.crt", OF_STORE_FIX),
+    ("ca", "run `xebec certificate rotate-ca`"),
+    ("etcd/peer-ca", OF_STORE_FIX),
+    ("etcd/server-ca", OF_STORE_FIX),
+    ("front-proxy-ca", OF_STORE_FIX),
 ];
 
 /// Keeps the health check `ca-expiry` of the master in `server` up to date. Runs until it is dropped.
@@ -32,12 +32,13 @@ pub async fn monitor(server: PathBuf, health: Health) {
 
 /// Returns the cause and the fix for the first CA that expires within [`WARNING_TIME`].
 fn first_expiring(server: &Path, now: SystemTime) -> Option<(String, &'static str)> {
-    AUTHORITIES.into_iter().find_map(|(file, fix)| {
-        let end = pki::not_after(&std::fs::read_to_string(server.join(file)).ok()?)?;
+    let expiries = crate::certificates::expiries(server);
+    AUTHORITIES.into_iter().find_map(|(name, fix)| {
+        let end = SystemTime::from(*expiries.get(name)?);
         let cause = match end.duration_since(now) {
             Ok(left) if left > WARNING_TIME => return None,
-            Ok(left) => format!("the CA {file} expires in {} days", left.as_secs() / SECONDS_PER_DAY),
-            Err(_) => format!("the CA {file} has expired"),
+            Ok(left) => format!("the CA tls/{name}.crt expires in {} days", left.as_secs() / SECONDS_PER_DAY),
+            Err(_) => format!("the CA tls/{name}.crt has expired"),
         };
         Some((cause, fix))
     })

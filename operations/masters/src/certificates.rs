@@ -1,6 +1,7 @@
 //! The API under `/xebec/certificates`. GET lists this master's CAs and keys. POST either rotates them on all masters at once, or reissues
 //! this master's own certificates. The API is meant for administrators, so no default role names its path.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -8,6 +9,7 @@ use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
 use dyn_async::dyn_async;
 use http::Method;
+use jiff::Timestamp;
 use pki::{Pki, Rotated, RotationError, RotationStep, rotate};
 use raft_store::Store;
 use serde_json::{Value, json};
@@ -62,7 +64,8 @@ impl Extension for CertificatesApi {
 impl CertificatesApi {
     fn status(&self) -> Result<Value, Status> {
         let mut status = serde_json::to_value(self.pki.rotation()).map_err(Status::internal_error)?;
-        status["files"] = files(&self.server.join("tls"));
+        let files = expiries(&self.server).into_iter();
+        status["files"] = files.map(|(name, end)| json!({"name": name, "notAfter": end.as_second()})).collect();
         Ok(status)
     }
 
@@ -79,15 +82,16 @@ impl CertificatesApi {
     }
 }
 
-/// Returns the expiry time of each of this master's certificates, as JSON.
-fn files(tls: &Path) -> Value {
+/// Returns the expiry of each certificate and CA of the master in `server`, by a name such as `etcd/peer-ca`.
+pub fn expiries(server: &Path) -> BTreeMap<String, Timestamp> {
+    let tls = &server.join("tls");
     let folders = [tls.to_owned(), tls.join("etcd")].into_iter().flat_map(std::fs::read_dir);
     let files = folders.flatten().flatten().filter_map(|entry| {
         let path = entry.path();
         let name = path.strip_prefix(tls).ok()?.to_str()?.strip_suffix(".crt")?;
         let (_, pem) = x509_parser::pem::parse_x509_pem(&std::fs::read(&path).ok()?).ok()?;
         let not_after = pem.parse_x509().ok()?.validity().not_after.timestamp();
-        Some(json!({"name": name, "notAfter": not_after}))
+        Some((name.to_owned(), Timestamp::from_second(not_after).ok()?))
     });
     files.collect()
 }

@@ -8,6 +8,7 @@ use kube::api::ListParams;
 use kube::{Api, Client};
 
 use super::Problems;
+use crate::credentials::Credential;
 
 pub async fn list(client: &Client) -> Result<Vec<Node>> {
     list_with(client, &ListParams::default()).await
@@ -58,6 +59,15 @@ pub(super) fn add_problems(nodes: &[Node], reported: impl Fn(&str) -> bool, prob
         let found = ui::node_problems(&serde_json::json!(node));
         for problem in found.into_iter().filter(|_| !reported(name)) {
             problems.add(&format!("node {name}"), problem);
+        }
+        // A node that runs renews its certificate, or reports why it cannot.
+        if let Some(certificate) = Credential::of_node(node)
+            && !is_node_ready(node)
+            && certificate.expires_soon(jiff::Timestamp::now())
+        {
+            let fix = "start the node before that day, or else join it again with a new token";
+            let problem = format!("client-certificate: it is valid until {}. Fix: {fix}", certificate.last_day());
+            problems.add(&certificate.name, problem);
         }
     }
 }

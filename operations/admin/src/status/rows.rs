@@ -1,20 +1,15 @@
 //! Builds table rows with the status of masters, snapshots and certificates, for the web page and the report.
 
-use ::masters::CERTIFICATES_PATH;
 use anyhow::Result;
-use api_machinery::ObjectExt;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kube::Client;
-use serde_json::Value;
 use ui::{Level, Row};
 
 use super::masters::Master;
 use super::{Problems, in_time, masters};
 use crate::cluster::{ClusterAccess, Connection};
+use crate::credentials;
 use crate::errors::is_forbidden;
-
-/// The remaining lifetime below which a certificate is flagged as expiring. Certificates are normally renewed long before that.
-const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 pub async fn all(cluster: &ClusterAccess, connection: &Connection, namespace: Option<&str>) -> Vec<Row> {
     let client = &connection.client;
@@ -102,17 +97,16 @@ fn last_snapshot(row: Row, taken: Option<Timestamp>, error: Option<&str>) -> Row
 
 /// Returns the rows for the cluster's CAs, and for the certificate files of the responding master.
 async fn certificates(client: &Client) -> Result<Vec<Row>> {
-    let status: Value = client.request(http::Request::get(CERTIFICATES_PATH).body(Vec::new())?).await?;
-    let authorities = status.list(&["authorities"]).iter().map(|ca| (format!("CA {}", ca.text(&["id"])), ca));
-    let files = status.list(&["files"]).iter().map(|file| (file.text(&["name"]).to_owned(), file));
-    let rows = authorities.chain(files).filter_map(|(name, certificate)| {
-        let end = Timestamp::from_second(certificate.number(&["notAfter"])?).ok()?;
-        let row = Row::new("Certificate", name).with("expires", end.to_string());
-        Some(match end.duration_since(Timestamp::now()) {
-            left if left.is_negative() => row.status(Level::Error, "Expired"),
-            left if left < EXPIRES_SOON => row.status(Level::Warning, "Expires soon"),
-            _ => row.status(Level::Ok, "Valid"),
-        })
+    let now = Timestamp::now();
+    let rows = credentials::of_master(client).await?.into_iter().map(|credential| {
+        let row = Row::new("Certificate", &credential.name).with("expires", credential.not_after.to_string());
+        if credential.not_after < now {
+            row.status(Level::Error, "Expired")
+        } else if credential.expires_soon(now) {
+            row.status(Level::Warning, "Expires soon")
+        } else {
+            row.status(Level::Ok, "Valid")
+        }
     });
     Ok(rows.collect())
 }
