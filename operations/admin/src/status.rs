@@ -179,9 +179,11 @@ impl Status {
     /// problem of the cluster.
     fn unless_failed<T>(&mut self, part: &str, outcome: Result<T>) -> Option<T> {
         const FIX: &str = "see the other problems, and the master's log";
-        let record = |error| {
+        let record = |error: anyhow::Error| {
             if is_forbidden(&error) {
                 self.notes.push(format!("You may not see the {part}."))
+            } else if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 404) {
+                self.notes.push(format!("This API reports no {part}, as is usual for a test cluster."))
             } else {
                 self.problems.add("API", format_args!("{}. Fix: {FIX}", describe(&error)))
             }

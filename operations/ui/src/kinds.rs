@@ -51,6 +51,8 @@ pub static NETWORK: [Kind; 3] = [
 ];
 /// The NetworkPolicy kind. It is shown only in the diagnostic report, and is not among the kinds that the UI watches.
 pub static POLICIES: Kind = kind("NetworkPolicy", "networking.k8s.io/v1", "networkpolicies", network::policy);
+/// The Namespace kind, which only `xebec status` reads.
+pub static NAMESPACES: Kind = kind("Namespace", "v1", "namespaces", namespace).cluster_scoped();
 static VOLUMES: Kind = kind("PersistentVolume", "v1", "persistentvolumes", volume).cluster_scoped();
 /// The NodeMetrics kind, which cannot be watched.
 pub static NODE_METRICS: Kind = kind("NodeMetrics", "metrics.k8s.io/v1beta1", "nodes", node::usage).cluster_scoped();
@@ -114,6 +116,17 @@ fn event(mut row: Row, event: &Value) -> Row {
         .with("container", about("fieldPath").split(['{', '}']).nth(1))
         .with("seen", seen)
         .with("count", count.unwrap_or(1))
+}
+
+/// Fills in the row of a Namespace. Its conditions say what its deletion waits for.
+fn namespace(row: Row, namespace: &Value) -> Row {
+    let obstacles = namespace.list(&["status", "conditions"]).iter().filter(|condition| condition["status"] == "True");
+    let obstacles = Vec::from_iter(obstacles.map(|condition| condition.text(&["message"])));
+    if namespace.is_being_deleted() && !obstacles.is_empty() {
+        row.status(Level::Warning, "Terminating").why(format!("its deletion waits. {}", obstacles.join(". ")))
+    } else {
+        row
+    }
 }
 
 /// Fills in the row of a PersistentVolumeClaim or a PersistentVolume.

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::confidential::Confidential;
-use crate::kinds::{self, CAUSES, Kind, NETWORK, NODE_METRICS, POLICIES, WORKLOADS};
+use crate::kinds::{self, CAUSES, Kind, NAMESPACES, NETWORK, NODE_METRICS, POLICIES, WORKLOADS};
 use crate::row::{Level, Row, Rows};
 use crate::view;
 
@@ -187,13 +187,13 @@ impl Sources {
         values
     }
 
-    /// Returns the web UI's rows that need attention, the most severe first. Only the rows of workloads, Services, Ingresses and pods
-    /// without a workload are included.
+    /// Returns the web UI's rows that need attention, the most severe first. Only the rows of workloads, Services, Ingresses, Namespaces
+    /// and pods without a workload are included.
     pub fn failing(&self) -> Vec<Arc<Row>> {
         let all = self.view();
         let is_shown = |row: &Row| match row.kind {
             "Pod" => !all.get(&*row.owner).is_some_and(|owner| kinds::is_workload(owner)),
-            "Service" | "Ingress" => true,
+            "Service" | "Ingress" | "Namespace" => true,
             _ => kinds::is_workload(row),
         };
         let mut rows: Vec<_> = all.values().filter(|row| row.needs_attention() && is_shown(row)).cloned().collect();
@@ -209,9 +209,9 @@ impl Sources {
         // Each kind follows those whose absence would make it look broken.
         self.load(WORKLOADS.iter().chain([slices]), self.namespace()).await;
         self.load([pods, services].into_iter(), self.namespace()).await;
-        self.load([ingresses].into_iter(), self.namespace()).await;
+        self.load([ingresses, &NAMESPACES].into_iter(), self.namespace()).await;
         let namespaces: BTreeSet<_> = self.failing().iter().take(explained).map(|row| row.namespace.clone()).collect();
-        for (at, namespace) in namespaces.iter().enumerate() {
+        for (at, namespace) in namespaces.iter().filter(|namespace| !namespace.is_empty()).enumerate() {
             self.load(causes.iter().filter(|kind| kind.is_namespaced || at == 0), Some(namespace)).await;
         }
     }

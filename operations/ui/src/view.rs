@@ -72,6 +72,7 @@ impl<'a> Causes<'a> {
     /// Returns `None` if the related rows add nothing to what `row` itself shows.
     fn of(&self, row: &Row) -> Option<String> {
         match row.kind {
+            "Pod" if row.status == "Terminating" => None,
             "Pod" if row.level == Level::Warning => {
                 self.node(row).or_else(|| self.claim(row)).or_else(|| self.event(row, Level::Warning))
             }
@@ -135,6 +136,18 @@ mod tests {
             kind.unwrap().row(object).entry()
         };
         objects.into_iter().map(row).collect()
+    }
+
+    #[test]
+    fn deletion_that_a_finalizer_holds_needs_attention() {
+        let metadata = json!({"name": "held", "deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 0, "finalizers": ["example.com/hold"]});
+        let pod = &join(&rows([&json!({"kind": "Pod", "metadata": metadata})]))["Pod//held"];
+        assert!(pod.needs_attention() && pod.why.ends_with("example.com/hold"), "{pod:?}");
+        let conditions =
+            json!([{"status": "False", "message": "all is well"}, {"status": "True", "message": "Pods remain"}]);
+        let namespace =
+            crate::kinds::NAMESPACES.row(&json!({"metadata": metadata, "status": {"conditions": conditions}}));
+        assert_eq!((namespace.level, &*namespace.why), (Level::Warning, "its deletion waits. Pods remain"));
     }
 
     #[test]

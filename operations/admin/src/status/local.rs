@@ -4,12 +4,15 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 use machine::health_socket::{self, Report};
-use machine::service::Service;
+use machine::service::{Service, State};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Problems, TIMEOUT};
 use crate::cluster::ClusterAccess;
+
+/// The number of lines that are shown of a service's log. An error in a flag takes three.
+const LOG_LINES: usize = 3;
 
 #[derive(Default)]
 pub struct Local {
@@ -50,6 +53,11 @@ impl Local {
             }
             None => {}
         }
+        if let Some(service) = installed.filter(|_| report.is_none() && is_default)
+            && (cluster.named_kubeconfig().is_none() || cluster.is_local())
+        {
+            add_exit(service, problems);
+        }
         Self { report, is_agent, is_witness, has_problems: !problems.0.is_empty() }
     }
 
@@ -89,6 +97,21 @@ impl Local {
         let own = self.report.as_ref().filter(|report| report.name == name);
         own.and_then(|report| report.node.as_ref()).is_some_and(|problems| !problems.is_empty())
     }
+}
+
+/// Adds the end of the log of a service that does not respond because it keeps exiting.
+fn add_exit(service: Service, problems: &mut Problems) {
+    let what = match service.init().state() {
+        Ok((_, State::Exited)) => "it has exited",
+        Ok((_, State::Starting)) => "it is starting",
+        Ok((_, State::Ready | State::Stopped)) | Err(_) => return,
+    };
+    let log = service.log();
+    let mut lines = Vec::from_iter(log.lines().rev().filter(|line| !line.is_empty()).take(LOG_LINES));
+    lines.reverse();
+    lines.dedup();
+    let fix = service.where_to_look();
+    problems.add(&service.name(), format_args!("{what}, and its log ends with {:?}. Fix: {fix}", lines.join(" ")));
 }
 
 /// Adds the problems that the agent's `/healthz` reports. That endpoint also responds to users who are not root, and exists in older

@@ -57,7 +57,8 @@ impl Status {
         let mut table = Table::new();
         table.load_preset(NOTHING).set_header(["WORKLOAD", "READY", "WHY"]);
         for row in self.workloads.iter().take(MAX_SHOWN) {
-            let name = format!("{} {}/{}", row.kind, row.namespace, row.name);
+            let separator = if row.namespace.is_empty() { "" } else { "/" };
+            let name = format!("{} {}{separator}{}", row.kind, row.namespace, row.name);
             table.add_row([&name, row.text("ready"), &row.why.replace('\n', " ")]);
         }
         match self.workloads.len().saturating_sub(MAX_SHOWN) {

@@ -65,7 +65,7 @@ pub fn ingress(row: Row, ingress: &Value) -> Row {
     let (spec, external) = (&ingress["spec"], external_addresses(ingress));
     let row = if external.is_empty() {
         row.status(Level::Warning, "Pending").why(
-            "no ingress controller has given it an address; the server flag --ingress-controller traefik installs one",
+            "no ingress controller has given it an address; check its class, or if the cluster has no controller, add the server flag --ingress-controller traefik",
         )
     } else {
         row.status(Level::Ok, "Active")

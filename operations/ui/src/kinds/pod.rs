@@ -55,6 +55,10 @@ fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
 /// the level is a warning, the message may be replaced by a better one from an Event.
 fn diagnose(pod: &Value) -> (Level, String) {
     let (phase, message) = (pod.text(&["status", "phase"]), pod.text(&["status", "message"]));
+    let finalizers = Vec::from_iter(pod.list(&["metadata", "finalizers"]).iter().filter_map(Value::as_str));
+    if pod.number(&["metadata", "deletionGracePeriodSeconds"]) == Some(0) && !finalizers.is_empty() {
+        return (Level::Warning, format!("its deletion waits for the finalizers {}", finalizers.join(", ")));
+    }
     if phase == "Succeeded" || pod.is_being_deleted() {
         return (Level::Idle, String::new());
     }
