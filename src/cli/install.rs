@@ -80,6 +80,9 @@ pub struct InstallArgs {
     /// The names of the settings that differ from the installed ones.
     #[arg(skip)]
     pub changed_settings: Vec<String>,
+    /// Whether to copy the files that were written for k3s.
+    #[arg(skip)]
+    pub takes_over_k3s_files: bool,
 }
 
 #[derive(Args, Debug, Clone)]

@@ -9,6 +9,7 @@ use clap::{CommandFactory, FromArgMatches};
 use flag_sources::config_file::Configuration;
 use flag_sources::etcd::{KnownFlags, Line};
 use flag_sources::k3s::{self, Environment, Translation};
+use installer::k3s_files::{self, CONFIG as K3S_CONFIG, REGISTRIES as K3S_REGISTRIES};
 use machine::service::Service;
 
 use super::flags::describe;
@@ -17,8 +18,6 @@ use super::layers::{self, Layers, Settings};
 use super::{Cli, Command, help};
 
 const STORE: &str = "store";
-const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
-const K3S_REGISTRIES: &str = "/etc/rancher/k3s/registries.yaml";
 
 /// Parses the requested command. Exits the process with clap's message if the arguments are invalid or ask for help.
 ///
@@ -85,9 +84,12 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environ
         return Ok(Cli::from_arg_matches(&help::command().get_matches_from(arguments))?);
     };
     let (head, rest) = arguments.split_at(place + 1);
+    let takes_over_k3s_files = k3s_files::apply_to(service, named.as_deref());
+    let named = if takes_over_k3s_files && named.is_none() { config_of_k3s()? } else { named };
     let layers = Layers::find(service, named.as_deref(), environment)?;
     let mut cli = parse_line(head, gather(service, &layers.environment, as_layers(&layers.asked()), rest)?)?;
     if let Command::Install(args) = &mut cli.command {
+        args.takes_over_k3s_files = takes_over_k3s_files;
         let read = |environment: &Environment, files: &[PathBuf], rest: &[OsString]| -> Result<Settings> {
             let line = gather(service, environment, as_layers(files), rest)?;
             // A drop-in file may have a flag that is required.
@@ -113,6 +115,18 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environ
         }
     }
     Ok(cli)
+}
+
+/// Returns k3s' configuration file if it or one of its drop-in files exists, and says that it is used.
+fn config_of_k3s() -> Result<Option<PathBuf>> {
+    let file = Path::new(K3S_CONFIG);
+    if !Configuration::WithDropIns(file).files()?.iter().any(|file| file.exists()) {
+        return Ok(None);
+    }
+    eprintln!(
+        "note: the first installation takes over the settings of {K3S_CONFIG}; --config=/dev/null leaves k3s' files unread"
+    );
+    Ok(Some(file.to_owned()))
 }
 
 fn as_layers(files: &[PathBuf]) -> Option<Configuration<'_>> {
@@ -171,7 +185,12 @@ fn gather(
         );
     }
     let mut flags = line.arguments.iter().filter_map(|word| word.to_str());
-    if is_of_k3s && Path::new(K3S_REGISTRIES).exists() && !flags.any(|flag| flag.starts_with("--private-registry")) {
+    let is_copied = matches!(file, Some(Configuration::Layers(_))) && k3s_files::apply_to(service, None);
+    if is_of_k3s
+        && !is_copied
+        && Path::new(K3S_REGISTRIES).exists()
+        && !flags.any(|flag| flag.starts_with("--private-registry"))
+    {
         line.notices.push(format!(
             "{K3S_REGISTRIES} has no effect unless --private-registry names it; Xebec's own is /etc/xebec/registries.yaml"
         ));

@@ -16,6 +16,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         no_start: args.no_start,
         settings: args.settings,
         changed_settings: args.changed_settings,
+        takes_over_k3s_files: args.takes_over_k3s_files,
         cluster_reset: server.is_some_and(|server| server.cluster_reset),
         kubeconfig_copy: server.and_then(|server| Some(server.kubeconfig.file()?.path)),
         on_loopback: server.is_some_and(|server| server.specific_bind_address().is_none()),

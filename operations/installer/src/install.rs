@@ -21,7 +21,7 @@ use masters::data_dir;
 use masters::join_token::Token;
 use serde_json::{Map, Value};
 
-use crate::{Role, check};
+use crate::{Role, check, k3s_files};
 use former_role::FormerRole;
 pub use observe::start;
 
@@ -40,6 +40,8 @@ pub struct Options {
     pub changed_settings: Vec<String>,
     /// Whether the flags for the master's service include `--cluster-reset`. That flag is not allowed in an installed service.
     pub cluster_reset: bool,
+    /// Whether to copy the files that were written for k3s.
+    pub takes_over_k3s_files: bool,
     /// Where a master writes a copy of the admin kubeconfig.
     pub kubeconfig_copy: Option<PathBuf>,
     /// Whether a master's API also listens on loopback.
@@ -57,6 +59,10 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
     let program = install_binary(service)?;
     let is_new_unit = install_unit(service, program, role)?;
+    create_config_dir()?;
+    if args.takes_over_k3s_files {
+        k3s_files::take_over(role)?;
+    }
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
         if !args.changed_settings.is_empty() {
@@ -170,13 +176,17 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
     data_dir::check(&role.data_dir)
 }
 
-/// Writes the service's configuration file, and keeps a copy of the previous one for a rollback.
-fn install_config(service: Service, text: &str) -> Result<()> {
+fn create_config_dir() -> Result<()> {
     if !Path::new(CONFIG_DIR).exists() {
         fs::create_dir_all(CONFIG_DIR)?;
         // Whatever the umask is, users must reach the kubeconfig of --write-kubeconfig-mode.
         fs::set_permissions(CONFIG_DIR, fs::Permissions::from_mode(0o755))?;
     }
+    Ok(())
+}
+
+/// Writes the service's configuration file, and keeps a copy of the previous one for a rollback.
+fn install_config(service: Service, text: &str) -> Result<()> {
     if let Ok(previous) = fs::read(service.config_file()) {
         atomic_file::write_private(&service.previous_config_file(), previous)?;
     }

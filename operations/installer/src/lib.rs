@@ -7,6 +7,7 @@
 pub mod check;
 pub mod halt;
 pub mod install;
+pub mod k3s_files;
 mod membership;
 mod purge;
 mod role;
