@@ -14,7 +14,7 @@ ln -s "$(cd "$(dirname "$0")" && pwd)/packages" "$work/packages"
 echo "deb [trusted=yes] file:$work/packages ./" >"$work/sources.list"
 from_bundle() {
     DEBIAN_FRONTEND=noninteractive apt-get -qq -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- \
-        -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" -o APT::Sandbox::User=root "$@" >"$work/log" 2>&1 ||
+        -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" -o APT::Sandbox::User=root -o DPkg::Lock::Timeout=600 "$@" >"$work/log" 2>&1 ||
         fail "$(tail -n 20 "$work/log")"
 }
 

@@ -133,7 +133,8 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
         }
         assets::API_SERVER => {
             let mut notices = Vec::new();
-            let flags = retain(flags, |name| {
+            let flags = Vec::from_iter(flags.iter().map(without_underscores));
+            let flags = retain(&flags, |name| {
                 let reason = why_without_effect(name);
                 notices.extend(reason.map(|reason| format!("--{name} has no effect: {reason}")));
                 reason.is_none()
@@ -162,6 +163,15 @@ fn joined(prefix: &str, flags: &[&OsString]) -> Option<OsString> {
 
 fn is_flag(word: &OsString) -> bool {
     word.as_encoded_bytes().starts_with(b"-")
+}
+
+/// Rewrites a flag such as `--secure_port=1` to `--secure-port=1`, because kube-apiserver accepts both forms.
+fn without_underscores(word: &OsString) -> OsString {
+    let Some(flag) = word.to_str().filter(|_| is_flag(word)) else {
+        return word.clone();
+    };
+    let (name, value) = flag.split_at(flag.find('=').unwrap_or(flag.len()));
+    format!("{}{value}", name.replace('_', "-")).into()
 }
 
 /// Rewrites a flag such as `-data-dir` to `--data-dir`, because etcd's parser accepts both forms.
@@ -200,6 +210,13 @@ mod tests {
             panic!("it is etcd's command line");
         };
         assert_eq!((args.data_dir, &*args.listen_client_urls), ("d".into(), "http://a"));
+    }
+
+    #[test]
+    fn envtest_api_server_accepts_underscores_in_the_names_of_flags() {
+        for (word, expected) in [("--cert_dir=a_b", "--cert-dir=a_b"), ("--cert_dir", "--cert-dir"), ("a_b", "a_b")] {
+            assert_eq!(without_underscores(&word.into()), expected);
+        }
     }
 
     #[test]
