@@ -212,6 +212,17 @@ pub enum Command {
         #[arg(long)]
         log_level: tracing::level_filters::LevelFilter,
     },
+    /// List what a change between two versions affects on this machine. The `xebec upgrade` of an older version runs this.
+    #[command(hide = true)]
+    CheckUpgrade {
+        /// The version that the machine runs.
+        from: masters::version::Version,
+        /// The version that it is to run.
+        to: masters::version::Version,
+        /// Also check the cluster's objects.
+        #[arg(long)]
+        objects: bool,
+    },
     /// Keep the load balancer addresses of a node if its agent crashes. The node agent runs this.
     #[command(hide = true, name = node::POOL_STANDBY_COMMAND)]
     PoolStandby {

@@ -71,6 +71,9 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Uninstall(args) => runtime()?.block_on(installer::uninstall::run(args.purge)),
         Command::Check(args) => runtime()?.block_on(installer::check::report(check::options(&args.role), true)),
         Command::Upgrade(args) => runtime()?.block_on(installer::upgrade::run(args.options())),
+        Command::CheckUpgrade { from, to, objects } => {
+            runtime()?.block_on(installer::upgrade::check(&from, &to, objects))
+        }
         Command::ConvertData(args) => convert_data::run(&args),
         Command::Halt(args) => runtime()?.block_on(installer::halt::run(&args.data_dir, args.purge)),
         Command::Ctr(args) => ctr::run("ctr", "the package containerd", args),

@@ -8,6 +8,7 @@ mod features;
 mod health;
 mod local;
 mod notes;
+mod preflight;
 mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +21,10 @@ use admin::poll::until;
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
 use machine::service::Service;
-use masters::version;
 
 use change::{Change, ServiceState};
 use health::Cluster;
+pub use preflight::answer as check;
 use remote::{Build, Remote};
 
 /// The number of machines that receive the new version's file concurrently.
@@ -131,12 +132,9 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
         changes.push(change);
     }
     // The notes come first, because they also hold for a stopped cluster that skips versions.
-    let has_findings = !args.rollback && print_notes(cluster, &changes).await?;
+    let has_obstacles = preflight::report(cluster, &changes).await?;
     changes.iter().try_for_each(Change::check_step)?;
-    ensure!(
-        !has_findings || args.force,
-        "the new version would break what is listed above: correct that, or add --force"
-    );
+    ensure!(!has_obstacles || args.force, "remove the obstacles that are listed above, or add --force");
     let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);
     ensure!(args.rollback || is_one_version, "the files contain different versions");
     let steps: BTreeSet<_> = changes.iter().map(|change| (&change.from.version, &change.to.version)).collect();
@@ -165,19 +163,6 @@ async fn check_one_version(remote: Remote<'_>, files: &[PathBuf]) -> Result<()> 
     let found = Vec::from_iter(versions.iter().map(|(version, file)| format!("{} is {version}", file.display())));
     ensure!(found.len() < 2, "the files contain different versions ({}): name those of one", found.join(", "));
     Ok(())
-}
-
-/// Prints the upgrade notes that affect the cluster, and returns whether there are any.
-async fn print_notes(cluster: &Cluster, changes: &[Change<'_>]) -> Result<bool> {
-    let from = changes.iter().map(|change| &change.from.version).min().context("there is no machine")?;
-    let to = changes.iter().map(|change| &change.to.version).max().context("there is no machine")?;
-    let own = version::own();
-    if from < to && (own.major, own.minor) < (to.major, to.minor) {
-        eprintln!("warning: Xebec {own} cannot check the upgrade notes of {to}; the `xebec upgrade` of {to} can");
-    }
-    let paragraphs = notes::check(&cluster.client().await?, from, to).await?;
-    paragraphs.iter().for_each(|paragraph| println!("{paragraph}"));
-    Ok(!paragraphs.is_empty())
 }
 
 /// Copies the new version to one machine, and returns its change with the id of the last start of its service.

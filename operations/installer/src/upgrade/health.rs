@@ -1,6 +1,6 @@
 //! The cluster's machines and their health, as any version's API reports them.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use admin::cluster::ClusterAccess;
@@ -38,6 +38,19 @@ impl Machine {
     /// Returns whether this machine runs a store member that counts towards the quorum, as masters and witnesses do.
     pub fn votes(&self) -> bool {
         self.service != Service::AGENT
+    }
+
+    /// Returns this machine, as far as it is known without the API.
+    pub fn local(service: Service) -> Result<Self> {
+        Ok(Self {
+            name: machine::node_name()?,
+            address: Ipv4Addr::LOCALHOST.into(),
+            is_local: true,
+            service,
+            leads: false,
+            has_node: false,
+            store_url: None,
+        })
     }
 
     fn of_witness(member: member::Member) -> Result<Self> {

@@ -1,6 +1,5 @@
 //! Rolls back this machine alone, when no master serves that could name the others. It needs neither the API nor a running service.
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use admin::cluster::ClusterAccess;
@@ -32,15 +31,7 @@ pub async fn roll_back(args: &Options, why: Error) -> Result<()> {
         }
     };
     println!("Only this machine is rolled back, because no master serves this command: {}", describe(&why));
-    let machine = Machine {
-        name: machine::node_name()?,
-        address: Ipv4Addr::LOCALHOST.into(),
-        is_local: true,
-        service,
-        leads: false,
-        has_node: false,
-        store_url: None,
-    };
+    let machine = Machine::local(service)?;
     let remote = Remote { machine: &machine, ssh: &args.ssh };
     let _locked = remote.lock().await.context(UNCHANGED)?;
     let outcome = switch(remote, args).await;

@@ -119,6 +119,12 @@ impl Remote<'_> {
         self.finish(self.spawn(step, Stdio::null())?).await
     }
 
+    /// Runs a step that lists something, and returns its lines, without those that the machine's login scripts have printed before.
+    pub async fn lines(self, step: &[&str]) -> Result<Vec<String>> {
+        let printed = self.run(step).await?;
+        Ok(printed.lines().skip_while(|line| *line != "list:").skip(1).map(str::to_owned).collect())
+    }
+
     /// Takes the upgrade lock on the machine, so that no other upgrade can run there. The lock is held until the returned child process is
     /// dropped, or this process ends.
     pub async fn lock(self) -> Result<Child> {

@@ -94,6 +94,26 @@ stage)
     cd /
     { arguments; printf -- '--help\0'; } | xargs -0 "$staged/xebec" >/dev/null
     ;;
+ask)
+    echo list:
+    if [ "$argument" = staged ]; then asked=$staged/xebec; else asked=$current; fi
+    shift 3
+    timeout 600 "$asked" check-upgrade "$@"
+    ;;
+repeated-flags)
+    echo list:
+    arguments | tr '\0=' '\n\n' | grep -Ex -e '--(cluster-cidr|service-cidr|cluster-dns|node-ip|node-external-ip)' | sort | uniq -d
+    ;;
+forwarding-rules)
+    echo list:
+    # A rule without a condition is a catch-all, which Xebec's rules still precede.
+    { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
+        sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT/p'
+    ;;
+node-archive)
+    echo list:
+    [ ! -e /opt/xebec/libexec/containerd ] || echo /opt/xebec
+    ;;
 snapshot)
     # The store's real path does not lead to the data directory if that only links to it, but the service has that directory open too.
     server=$(open_files | sed -e 's,/store/LOCK$,,' -e t -e 's,$,/server,' |
