@@ -38,7 +38,7 @@ main() {
     echo "$line" | sha256sum -c >/dev/null 2>&1 || fail "$package does not match its checksum; nothing was installed"
 
     case $package in
-    *.deb) apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install --yes --no-install-recommends "./$package" ;;
+    *.deb) apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "./$package" -o DPkg::Lock::Timeout=600 ;;
     *.rpm) dnf install --assumeyes "./$package" ;;
     *.tgz) mkdir -p /opt && tar -xzf "$package" -C /opt ;;
     esac </dev/null || fail "cannot install $package"

@@ -19,9 +19,13 @@ pub fn describe(error: &anyhow::Error) -> String {
 
 /// Returns the advice that applies to `error` whichever command has failed with it, if there is any.
 pub fn advice(error: &anyhow::Error) -> Option<&'static str> {
-    let mut io_errors = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    if io_errors.any(|error| error.kind() == io::ErrorKind::StorageFull) {
+    let has =
+        |kind| error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|error| error.kind() == kind);
+    if has(io::ErrorKind::StorageFull) {
         return Some("free some space on that disk, and run the command again");
+    }
+    if has(io::ErrorKind::PermissionDenied) && !machine::is_root() {
+        return Some("run the command with sudo");
     }
     is_unavailable(error).then_some(node::UNAVAILABLE_FIX)
 }

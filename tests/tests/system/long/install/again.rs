@@ -53,6 +53,29 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
 }
 
 #[test]
+fn only_the_first_installation_reads_the_files_for_k3s_and_status_shows_why_the_service_exits() -> Result<()> {
+    let network = Network::new()?;
+    let machine = boot(&network, 1)?;
+    machine.run(
+        "mkdir -p /etc/rancher/k3s /var/lib/rancher/k3s/server/manifests
+        echo 'cluster-cidr: 10.52.0.0/16' >/etc/rancher/k3s/config.yaml
+        echo '{apiVersion: v1, kind: Namespace, metadata: {name: shop}}' >/var/lib/rancher/k3s/server/manifests/shop.yaml",
+    )?;
+    machine.run(INSTALL)?;
+    contains(&machine.run("xebec cluster settings")?, "10.52.0.0/16")?;
+    machine.run("test -f /var/lib/xebec/server/manifests/shop.yaml")?;
+    let started = machine.invocation()?;
+    machine.run(&format!("echo 'https-listen-port: 6444' >/etc/rancher/k3s/config.yaml; {INSTALL}"))?;
+    ensure!(machine.invocation()? == started, "a later installation has read k3s' file");
+    contains(&machine.fail("setpriv --reuid=65534 xebec check")?, "sudo")?;
+
+    machine.run("echo 'etcd-snapshot-retention: lots' >>/etc/xebec/server.yaml; ! systemctl restart xebec-server")?;
+    eventually("status names the key", WAIT_TIMEOUT, || {
+        contains(&machine.fail("xebec status")?, "etcd-snapshot-retention")
+    })
+}
+
+#[test]
 fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serves() -> Result<()> {
     let network = Network::new()?;
     let [first, second, third] = [boot(&network, 1)?, boot(&network, 2)?, boot(&network, 3)?];
