@@ -10,6 +10,7 @@ mod blobs;
 mod files;
 #[cfg(test)]
 mod full_disk_test;
+mod listener;
 mod merges;
 mod references;
 
@@ -32,17 +33,15 @@ use crate::mvcc::engine::{EngineError, Family, Read, Step, Visit, WriteSet};
 use crate::planted::{Bug, planted};
 pub use files::copy_database;
 use files::{failed, has_rows};
-pub use merges::Merges;
+use merges::Merges;
 
 /// The open RocksDB database that holds the store's state.
 pub struct Engine {
-    db: DB,
+    db: Arc<DB>,
     write_options: WriteOptions,
     block_cache: Option<Cache>,
     block_cache_bytes: usize,
-    merges: Merges,
-    /// Whether merges are on, and no table is known to be damaged.
-    may_merge: AtomicBool,
+    merges: Arc<Merges>,
     /// A lock that is held during the garbage collection of blob files. Only one collection may run at a time, because it changes a RocksDB
     /// option.
     collecting: Mutex<()>,
@@ -50,6 +49,12 @@ pub struct Engine {
     damage: OnceLock<Damage>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        self.merges.detach();
+    }
 }
 
 /// Where the database is stored.
@@ -86,15 +91,13 @@ impl Engine {
     /// Opens the database in `path` for writing. This deletes every file that the RocksDB manifest does not name. A missing database is
     /// created only if `path` has no files that contain rows.
     pub fn open(path: &Path, block_cache_bytes: usize) -> Result<Self, EngineError> {
-        Self::open_with(path, block_cache_bytes, Merges::On, None)
+        Self::open_with(path, block_cache_bytes, None)
     }
 
-    /// Opens the database like [`Self::open`], with merges of its files turned on or off. Opening needs no free disk space as long as the
-    /// directory `reserved_files` has files.
+    /// Opens the database like [`Self::open`]. That needs no free disk space as long as the directory `reserved_files` has files.
     pub fn open_with(
         path: &Path,
         block_cache_bytes: usize,
-        merges: Merges,
         reserved_files: Option<&Path>,
     ) -> Result<Self, EngineError> {
         // Btrfs never frees what RocksDB preallocates, and on a nearly full disk it takes what other files need.
@@ -118,14 +121,14 @@ impl Engine {
         options.set_bytes_per_sync(limits::FILE_SYNC_BYTES);
         // Paranoid about files, not about every memtable row.
         options.set_paranoid_checks(true);
+        let merges = Arc::new(Merges::default());
+        listener::add(&mut options, merges.clone());
         let cache = Cache::new_lru_cache(block_cache_bytes);
-        let families = Family::ALL.map(|family| {
-            let mut options = family_options(family, &cache);
-            options.set_disable_auto_compactions(merges == Merges::Off);
-            ColumnFamilyDescriptor::new(family.name(), options)
-        });
+        let families =
+            Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache)));
         let families = families.into_iter().chain([default_family()]);
-        let db = DB::open_cf_descriptors(&options, path, families).map_err(failed)?;
+        let db = Arc::new(DB::open_cf_descriptors(&options, path, families).map_err(failed)?);
+        merges.attach(&db);
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let engine = Self {
@@ -135,7 +138,6 @@ impl Engine {
             block_cache: Some(cache),
             block_cache_bytes,
             merges,
-            may_merge: AtomicBool::new(merges == Merges::On),
             collecting: Mutex::default(),
             directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false), lock: None },
         };
@@ -158,15 +160,14 @@ impl Engine {
             Err(error) if error.kind() == rocksdb::ErrorKind::InvalidArgument => {
                 return if has_rows { Err(EngineError::Unreadable(error.into_string())) } else { Ok(None) };
             }
-            opened => opened.map_err(failed)?,
+            opened => Arc::new(opened.map_err(failed)?),
         };
         let engine = Self {
             db,
             write_options: WriteOptions::default(),
             block_cache: None,
             block_cache_bytes: 0,
-            merges: Merges::Off,
-            may_merge: AtomicBool::new(false),
+            merges: Arc::default(),
             collecting: Mutex::default(),
             damage: OnceLock::new(),
             directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false), lock: None },
@@ -185,14 +186,17 @@ impl Engine {
     /// Returns the first data corruption that any caller of the engine has encountered. It is kept in the engine because errors lose their
     /// type when they pass through openraft and the public API.
     pub fn damage(&self) -> Option<&Damage> {
-        self.damage.get()
+        self.damage.get().or(self.merges.failure())
     }
 
     /// If `error` reports data corruption, and the engine has recorded none yet, records it. Returns `error` unchanged.
     pub fn note(&self, error: EngineError) -> EngineError {
         if let Some(damage) = error.damage() {
             self.damage.get_or_init(|| damage);
-            self.stop_merges_after(&error);
+            // Merges do not read blob files.
+            if files::is_about_a_table(&error) {
+                self.merges.stop();
+            }
         }
         error
     }

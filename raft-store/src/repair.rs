@@ -59,9 +59,6 @@ struct Marker {
     number: u64,
     defect: Defect,
     repair: Repair,
-    /// Whether a failed write ended the member, so that it did not check whether the cluster can spare its vote.
-    #[serde(default)]
-    is_unplanned: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -144,11 +141,6 @@ impl Repairs {
         self.marker.lock().is_some()
     }
 
-    /// Returns whether [`Self::end_process`] has asked for the pending repair.
-    pub fn is_unplanned(&self) -> bool {
-        self.marker.lock().as_ref().is_some_and(|marker| marker.is_unplanned)
-    }
-
     /// Returns a number that changes whenever a repair replaces this member's data. What other members have recorded about this member's
     /// data is valid only while the number stays the same.
     pub fn number(&self) -> u64 {
@@ -174,17 +166,12 @@ impl Repairs {
             number,
             defect,
             repair: starting(cause),
-            is_unplanned: false,
         });
     }
 
     /// Records `defect` in a marker file, so that the member is repaired at its next start.
     pub fn require(&self, defect: Defect, cause: &str) {
         self.note(defect, cause);
-        self.ask_for_restart();
-    }
-
-    fn ask_for_restart(&self) {
         match self.save_marker() {
             Ok(()) => RESTART_WANTED.store(true, Ordering::SeqCst),
             Err(error) => {
@@ -321,9 +308,7 @@ impl Repairs {
     /// Exits the process after a write to the state database has failed. If damaged data is the cause, the next start knows of it.
     pub fn end_process(&self, what: &str, error: &EngineError) -> ! {
         if let Some(damage) = error.damage() {
-            self.note(Defect::Unreadable, &damage.to_string());
-            self.marker.lock().as_mut().expect("it was just noted").is_unplanned = true;
-            self.ask_for_restart();
+            self.require(Defect::Unreadable, &damage.to_string());
         }
         end_after_write(what, error)
     }

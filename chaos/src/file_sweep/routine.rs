@@ -57,13 +57,10 @@ impl Sweep {
         Ok(revision)
     }
 
-    /// Fails if the first member has exited, unless it did so at a write after a failed merge, as the manual allows.
+    /// Fails if the first member has exited.
     pub(super) fn check_exit(&mut self) -> Result<()> {
         let member = &mut self.cluster.members[0];
-        if !member.runs()? {
-            let log = tail(&member.log());
-            ensure!(log.contains("writing the state failed"), "routine work has ended it:\n{log}");
-        }
+        ensure!(member.runs()?, "routine work has ended it:\n{}", tail(&member.log()));
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn failed(error: rocksdb::Error) -> EngineError {
     typed(error.kind(), error.into_string())
 }
 
-fn typed(kind: ErrorKind, message: String) -> EngineError {
+pub(super) fn typed(kind: ErrorKind, message: String) -> EngineError {
     let names = |code: &i32| {
         let text = io::Error::from_raw_os_error(*code).to_string();
         text.split_once(" (os error").is_some_and(|(text, _)| message.contains(text))
@@ -28,6 +28,11 @@ fn typed(kind: ErrorKind, message: String) -> EngineError {
         ErrorKind::IOError | ErrorKind::NotFound if is_lost => EngineError::Unreadable(message),
         _ => EngineError::Io(message),
     }
+}
+
+/// Returns whether `error` is about a table, and not a blob file. RocksDB's C API names the file only in its message.
+pub(super) fn is_about_a_table(error: &EngineError) -> bool {
+    error.to_string().contains(".sst")
 }
 
 fn list(path: &Path) -> io::Result<Vec<PathBuf>> {

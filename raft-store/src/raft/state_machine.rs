@@ -22,7 +22,7 @@ use crate::codec::{Reader, put_u64};
 use crate::command::{Batch, Outcome};
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, FOR_STATE, WriteError};
-use crate::engine::{Engine, Merges, Snapshot};
+use crate::engine::{Engine, Snapshot};
 use crate::invariant::invariant;
 use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
@@ -342,16 +342,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 Ok(()) => self.publish(applied, effects, responses),
                 // The member stops while it waits for space.
                 Err(error) if error.is_disk_full() => return Err(io::Error::other(error)),
-                // A failed merge makes RocksDB reject all writes. The next start turns merges off.
-                Err(error) if self.engine.merges() == Merges::On => {
-                    self.outputs.repairs.end_process("writing the state", &error)
-                }
-                Err(error) => {
-                    if let Err(error) = self.stall(error) {
-                        // Some of it may have been written: only the log says what the state should be.
-                        self.outputs.repairs.end_process("writing the state", &error)
-                    }
-                }
+                // Some of it may have been written: only the log says what the state should be.
+                Err(error) => self.outputs.repairs.end_process("writing the state", &error),
             }
         }
         // These say only that the entries are committed. A client's response comes from `publish`, on the member that it has called.

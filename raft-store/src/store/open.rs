@@ -27,7 +27,7 @@ use super::{Inner, Store, bootstrap, compaction};
 use crate::damage::DataError;
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, reserved_files};
-use crate::engine::{Engine, Merges, Snapshot};
+use crate::engine::{Engine, Snapshot};
 use crate::fatal::end_process;
 use crate::log::LogStorage;
 use crate::mvcc::apply::Mvcc;
@@ -39,12 +39,12 @@ use crate::{Config, Leadership, Metrics, OpenError};
 
 /// Opens the Raft log and the state database for writing, and starts the member. The log and the database must already have been checked
 /// for damage, or newly created by a repair.
-pub async fn assemble(startup: &Startup, merges: Merges) -> Result<Store, DataError> {
+pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();
     data_dir.sweep()?;
     let quota = Arc::new(Quota::new(config.quota_backend_bytes));
-    let engine = open_engine(startup, merges, quota.clone()).await?;
+    let engine = open_engine(startup, quota.clone()).await?;
     let mvcc = Mvcc::load(&*engine)?;
     let shared = Shared::new(startup, &engine, &mvcc, quota, &metrics);
     let is_low = shared.disk.measure();
@@ -299,12 +299,12 @@ impl Shared {
     }
 }
 
-async fn open_engine(startup: &Startup, merges: Merges, quota: Arc<Quota>) -> Result<Arc<Engine>, DataError> {
+async fn open_engine(startup: &Startup, quota: Arc<Quota>) -> Result<Arc<Engine>, DataError> {
     let data_dir = startup.data_dir.clone();
     let cache = startup.config.block_cache_bytes;
     let open = move || {
         let reserved = reserved_files(&data_dir.log());
-        let engine = Engine::open_with(&data_dir.state(), cache, merges, Some(&reserved))?.holding(data_dir.lock());
+        let engine = Engine::open_with(&data_dir.state(), cache, Some(&reserved))?.holding(data_dir.lock());
         quota.adopt(&engine).map(|()| engine)
     };
     let engine = crate::threads::spawn_blocking(open).await;

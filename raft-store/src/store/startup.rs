@@ -13,8 +13,6 @@ use super::{Store, bootstrap};
 use crate::damage::DataError;
 use crate::data_dir::{COMPACT_FORMAT, DataDir, Identity};
 use crate::disk::release_last_reserve;
-use crate::engine::Merges;
-use crate::mvcc::engine::EngineError;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
 use crate::raft::query::{RepairOrder, Report};
 use crate::raft::{FormatUpgrade, LogId};
@@ -71,25 +69,14 @@ async fn try_open(config: Config, options: Options, lacked_space: bool) -> Resul
         if lacked_space || found.verdict != Verdict::Whole {
             release_last_reserve(&startup.config.data_dir);
         }
-        let postponed = startup.postponed_repair(&found);
-        if postponed.is_none()
-            && let Some(order) = startup.await_order(&found).await?
-        {
+        if let Some(order) = startup.await_order(&found).await? {
             return startup.repair(order).await;
         }
         startup.repairs.clear().map_err(unusable(&startup.config))?;
-        // A merge may have ended the last run, and would fail again at once.
-        let merges = if found.verdict == Verdict::Whole { Merges::On } else { Merges::Off };
-        match assemble(&startup, merges).await {
+        match assemble(&startup).await {
             // Replaying the log reads blocks that the inspection has not. With other voters, the member stalls instead.
             Err(DataError::Damaged(damage)) => found.verdict = Verdict::Unusable(damage),
-            Err(error) => return Err(error),
-            Ok(store) => {
-                if let Some(cause) = postponed {
-                    store.inner.view.load().snapshot.engine().note(EngineError::Unreadable(cause));
-                }
-                return Ok(store);
-            }
+            opened => return opened,
         }
     }
 }
@@ -120,7 +107,7 @@ impl Startup {
         let repairs = self.repairs.clone();
         let moved = spawn_blocking(move || repairs.move_aside(order)).await;
         moved.map_err(|error| OpenError::Log(error.into()))??;
-        let store = assemble(self, Merges::On).await?;
+        let store = assemble(self).await?;
         let finished = tokio::select! {
             biased;
             why = store.ended() => Err(OpenError::Raft(why)),
@@ -148,15 +135,6 @@ impl Startup {
                 Prospect::among(others.count(), members.voter_ids().count())
             }
         }
-    }
-
-    /// Returns the cause of a repair for which this start must not wait, because the cluster may need the member's vote. The running member
-    /// decides on it, as on any bad block.
-    fn postponed_repair(&self, found: &Inspection) -> Option<String> {
-        let Verdict::BadBlock(cause) = &found.verdict else {
-            return None;
-        };
-        (self.repairs.is_unplanned() && self.expected_prospect(found) == Prospect::Now).then(|| cause.clone())
     }
 
     /// If this member's data is damaged or wrong, waits until the leader orders a repair, and returns that order. The repair policy decides

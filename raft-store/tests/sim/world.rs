@@ -120,13 +120,11 @@ impl World {
         }
     }
 
-    /// Ends the process on host `at`, which has asked to exit. The manual allows that only at a write after a failed merge.
+    /// Ends the process on host `at`, which has asked to exit. No simulated fault is a reason for that.
     fn exit(&mut self, at: usize, why: &str) {
         let report = format!("{} exits: {why}", name(at));
         self.trace(&report);
-        if !self.hosts[at].tampered || !why.starts_with("writing the state") {
-            self.history.violation(report);
-        }
+        self.history.violation(report);
         self.hosts[at].kill(&self.net);
     }
 

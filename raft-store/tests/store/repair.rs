@@ -232,13 +232,8 @@ async fn sole_member_with_damaged_history_keeps_serving_and_ends_watches_of_that
     let value = "a value in a block";
     let damaged = put(cluster.member(0), "a", value).await;
     put(cluster.member(0), "a", "newer").await;
-    let member = cluster.member(0).status().member_id;
     cluster.shutdown(0).await;
     flip_a_bit_of(value, &cluster.configs[0].data_dir);
-    // RocksDB merges this file right after the start. That ends the process once, which leaves this record.
-    let repair = r#"{"cause":"a merge failed","started_unix_seconds":1,"finished_unix_seconds":null,"old_data":null}"#;
-    let marker = format!(r#"{{"member":{member},"number":1,"defect":"Unreadable","repair":{repair}}}"#);
-    fs::write(cluster.configs[0].data_dir.join("repair.json"), marker).unwrap();
     cluster.configs[0].quota_backend_bytes = 100_000;
     cluster.start(0).await;
     let store = cluster.member(0);
@@ -299,26 +294,5 @@ async fn a_member_that_has_just_joined_is_reported_as_responding() {
     .await;
     let health = cluster.member(0).health();
     assert!(health.members.iter().all(|member| member.responds), "{health:?}");
-    cluster.close().await;
-}
-
-/// self-repair.md: "It votes as soon as it has restarted".
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_a_failed_merge_has_ended_runs_before_it_asks_for_its_repair() {
-    let mut cluster = Cluster::bootstrap(3).await;
-    put(cluster.member(0), "a", "kept").await;
-    let member = cluster.member(0).status().member_id;
-    cluster.shutdown(0).await;
-    let marker = serde_json::json!({
-        "member": member, "number": 1, "defect": "Unreadable", "repair": Repair::default(), "is_unplanned": true,
-    });
-    std::fs::write(cluster.configs[0].data_dir.join("repair.json"), marker.to_string()).unwrap();
-    cluster.start(0).await;
-    assert!(cluster.member(0).has_met_damage(), "the start waited for the repair");
-    within(cluster.member(0).ended()).await;
-    cluster.shutdown(0).await;
-    cluster.start(0).await;
-    assert!(!cluster.member(0).has_met_damage());
-    cluster.check_equal().await;
     cluster.close().await;
 }
