@@ -1,10 +1,13 @@
 //! Tests a rotation of the cluster's CA from its first step to its last, with one node that is online and one that is off meanwhile. Needs
 //! root.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token, xebec};
+use tests::{
+    Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes, run, token, xebec,
+};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,8 +38,12 @@ fn nodes_switch_to_the_new_ca_during_a_ca_rotation() -> Result<()> {
     xebec(&master.kubeconfig(), &["certificate", "rotate-ca"])?;
     eventually("the node has certificates of both CAs", WAIT_TIMEOUT, || follows(&master, &follower))?;
     works(&kubectl, "between")?;
-    let finish = ["certificate", "rotate-ca", "--finish"];
-    xebec(&master.kubeconfig(), &finish)?;
+    contains(&xebec(&master.kubeconfig(), &["certificate", "status"])?, "node worker-2")?;
+    let mut finish = Command::new(binary()?);
+    finish.args(["certificate", "rotate-ca", "--finish", "--kubeconfig"]).arg(master.kubeconfig());
+    let finished = run(&mut finish, "")?;
+    contains(&finished.stderr, "to join again: worker-2")?;
+    finished.ok()?;
     eventually("the node trusts the new CA alone", WAIT_TIMEOUT, || {
         let ca = follower.data_dir().join("agent/pki/ca.crt");
         let trusted = std::fs::read_to_string(ca)?;

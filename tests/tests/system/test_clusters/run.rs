@@ -93,6 +93,9 @@ fn kubernetes_version_flag_sets_the_version_that_a_test_cluster_reports() -> Res
     let expected = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
     shows(&cluster.kubectl, reported, expected)?;
     tests::contains(&cluster.kubectl.run("version")?, "Server Version: v1.36")?;
+    tests::eventually("a test cluster has no problem", super::TIMEOUT, || {
+        tests::xebec(cluster.kubectl.kubeconfig(), &["status"])
+    })?;
     cluster.finish()?;
     let printed = run(&mut home.command("xebec", "envtest --kubernetes-version 1.36"), "")?.ok()?;
     let api_server = std::path::Path::new(printed.trim()).join("kube-apiserver");
