@@ -223,10 +223,11 @@ impl Cluster {
     /// Restarts the member or agent on `host` with the newer or the older Xebec binary, and returns its name. Before a rollback to the
     /// older binary, it converts a member's data to the older format.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
+        let needs_older_format = !newer && !self.has_compact_format().await;
         let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
         let member = member.context("no such host")?;
         member.stop(STOP_LIMIT).await?;
-        if !newer
+        if needs_older_format
             && let Some(program) = self.setting.upgrade_to.as_ref().filter(|_| member.upgraded)
             && member.has_compact_data()
         {

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use masters::version::{self, Version};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 
 use crate::cli::convert_data::{ConvertDataArgs, Release};
@@ -22,7 +23,10 @@ pub fn run(args: &ConvertDataArgs) -> Result<()> {
     })?;
     become_owner_of(&store.join("store.json"))?;
     let converted = match args.to {
-        Release::Previous => raft_store::downgrade_data(&store),
+        Release::Previous => {
+            version::check_saved_kubernetes(&args.data_dir, &Version::new(0, 4, 0)).context("nothing was converted")?;
+            raft_store::downgrade_data(&store)
+        }
         Release::Current => raft_store::upgrade_data(&store),
     };
     let (store, user) = (store.display(), Uid::effective());

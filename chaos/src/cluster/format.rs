@@ -63,7 +63,7 @@ impl Cluster {
         Ok(())
     }
 
-    async fn has_compact_format(&self) -> bool {
+    pub(super) async fn has_compact_format(&self) -> bool {
         let program = &self.setting.program;
         let mut help = Command::new(program);
         help.args(["convert-data", "--help"]);

@@ -30,6 +30,18 @@ pub fn first_with(kubernetes: KubernetesVersion) -> Version {
     Version::new(major, minor, 0)
 }
 
+/// Fails if the Xebec version `to` lacks the Kubernetes version that the master in `data_dir` has last seen.
+pub fn check_saved_kubernetes(data_dir: &std::path::Path, to: &Version) -> anyhow::Result<()> {
+    let Some(kubernetes) = crate::settings::saved(data_dir).map(|settings| settings.kubernetes_version) else {
+        return Ok(());
+    };
+    anyhow::ensure!(
+        *to >= first_with(kubernetes),
+        "Xebec {to} lacks the cluster's Kubernetes {kubernetes}: lower that first, or restore a snapshot as docs/upgrades.md#skip-versions says"
+    );
+    Ok(())
+}
+
 /// Extracts the Xebec version from the version string that an API server or a node reports, such as `v1.36.0+xebec.0.4.0`. Returns `None`
 /// for a string without one, such as a kubelet's.
 pub fn in_git_version(reported: &str) -> Option<Version> {

@@ -70,14 +70,7 @@ async fn check(change: &Change<'_>) -> Result<()> {
     change.check_step()?;
     let service = change.remote.machine.service;
     let data_dir = service.data_dir()?;
-    if let Some(settings) = masters::settings::saved(&data_dir) {
-        ensure!(
-            change.to.version >= version::first_with(settings.kubernetes_version),
-            "Xebec {} lacks the cluster's Kubernetes {}: restore a snapshot instead (docs/upgrades.md#skip-versions)",
-            change.to.version,
-            settings.kubernetes_version
-        );
-    }
+    version::check_saved_kubernetes(&data_dir, &change.to.version)?;
     let serves = if service == Service::WITNESS {
         let problems = health_socket::ask(&data_dir).await.and_then(|report| report.master);
         problems.is_some_and(|all| all.iter().all(|problem| problem.check != masters::witness::QUORUM))
