@@ -11,16 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
+use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::messages::SnapshotResponse;
-use super::query::json;
+use super::query::{LogSummary, Query, json};
 use super::snapshot::StateSnapshot;
 use super::state_machine::StateMachine;
-use super::types::{TypeConfig, Vote};
+use super::types::{LogId, TypeConfig, Vote, log_id};
 use super::verifier::{Unverified, Verifier};
-use crate::peer::{Kind, Link, PeerError, Reply};
+use crate::peer::{Appended, Connection, Kind, Link, PeerError, Reply, decode_append_response, encode_append};
 use crate::snapshot::{Receiver, SnapshotError, Source};
 use crate::{Error, limits};
 
@@ -58,6 +59,10 @@ pub async fn send(
         Err(Unverified::Peer(error)) => return Err(error),
         Err(Unverified::HigherVote(vote)) => return Ok(SnapshotResponse { vote }),
     }
+    let last = log_id(source.header.term, source.header.index);
+    if let Some(vote) = vote_if_needless(&connection, vote, last).await? {
+        return Ok(SnapshotResponse { vote });
+    }
     let measured = source.clone();
     let size = crate::threads::spawn_blocking(move || measured.size()).await;
     let size = size.map_err(|_| PeerError::Failed(Error::Stopped))?;
@@ -93,6 +98,26 @@ pub async fn send(
     let end = serde_json::to_vec(&end).expect("it is JSON").into();
     let response = timed(INSTALL_TIMEOUT, connection.start(Kind::SnapshotEnd, end)?).await?;
     serde_json::from_slice(&response).map_err(|_| PeerError::Broken)
+}
+
+/// Returns the member's vote if it would not install a snapshot that ends at `last`. Raft finds that out only after the whole transfer.
+///
+/// The member may have the snapshot already, because openraft drops the response when the membership changes. Or it may follow a newer
+/// leader, whose transfer this one would displace again and again: a leader with a hung disk cannot step down.
+async fn vote_if_needless(connection: &Connection, vote: Vote, last: LogId) -> Result<Option<Vote>, PeerError> {
+    let summary = Query::Log.ask::<LogSummary>(connection, CHUNK_TIMEOUT).await?.unwrap_or_default();
+    // An append counts as a heartbeat, so one in every attempt would keep a leader that tries to leave.
+    if summary.term() <= vote.leader_id.term && summary.last.is_none_or(|mark| mark.id < last) {
+        return Ok(None);
+    }
+    // Unlike the summary, the response to an append says what is durable.
+    let empty = AppendEntriesRequest { vote, prev_log_id: Some(last), entries: Vec::new(), leader_commit: None };
+    let response = timed(CHUNK_TIMEOUT, connection.start(Kind::Append, encode_append(&empty))?).await?;
+    Ok(match decode_append_response(response).map_err(|_| PeerError::Broken)? {
+        Appended::Success => Some(vote),
+        Appended::HigherVote(higher) => Some(higher),
+        Appended::Conflict | Appended::PartialSuccess(_) => None,
+    })
 }
 
 fn encode_chunk(id: u64, offset: u64, block: &[u8], begun: Begun) -> Bytes {
@@ -224,8 +249,79 @@ fn storage(error: SnapshotError) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use async_trait::async_trait;
+
     use super::*;
+    use crate::log::EntryMark;
+    use crate::metrics::Metrics;
+    use crate::peer::{
+        Hello, LocalMember, PeerListener, PeerStream, Peers, Service, Tcp, Timers, encode_append_response, serve_all,
+    };
     use crate::snapshot::sample_file;
+    use crate::{Config, Options};
+
+    struct Follower {
+        summary: LogSummary,
+        /// The response to an append, or `None` if none may be sent.
+        appended: Option<Appended>,
+    }
+
+    #[async_trait]
+    impl Service for Follower {
+        async fn call(&self, _: u64, kind: Kind, _: Bytes) -> Reply {
+            match kind {
+                Kind::Append => self.appended.as_ref().map(encode_append_response).ok_or(Error::Unhealthy),
+                _ => json(&self.summary),
+            }
+        }
+
+        fn closed(&self, _: u64) {}
+    }
+
+    struct OneStream(Option<Box<dyn PeerStream>>);
+
+    #[async_trait]
+    impl PeerListener for OneStream {
+        async fn accept(&mut self) -> std::io::Result<Box<dyn PeerStream>> {
+            match self.0.take() {
+                Some(stream) => Ok(stream),
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    async fn ask(follower: Follower, vote: Vote, last: LogId) -> Option<Vote> {
+        let me = LocalMember { cluster: 1, member: 2, incarnation: 0 };
+        let runtime = tokio::runtime::Handle::current();
+        let config = Config::new("unused");
+        let timers = Timers::new(&config, &Options::default());
+        let peers =
+            Arc::new(Peers::new(me, Arc::new(Tcp::new(config.peer_tls)), runtime.clone(), timers, Metrics::default()));
+        let (near, far) = tokio::io::duplex(4096);
+        let listener: Box<dyn PeerListener> = Box::new(OneStream(Some(Box::new(far))));
+        let service: Arc<dyn Service> = Arc::new(follower);
+        let _servers = serve_all(vec![listener], &peers, &service);
+        let hello = Hello::to_member(LocalMember { member: 1, ..me }, me.member, 0);
+        let connection =
+            Connection::open(Box::new(near), &hello, &runtime, CHUNK_TIMEOUT, peers.metrics_of(&hello)).await;
+        vote_if_needless(&connection.unwrap(), vote, last).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn snapshot_is_needless_for_a_member_that_has_it_or_follows_a_newer_leader() {
+        let own = Vote::new_committed(5, 1);
+        let newer = Vote::new_committed(6, 3);
+        for (vote, index, appended, expected) in [
+            (own, 99, None, None),
+            (own, 100, Some(Appended::Success), Some(own)),
+            (own, 100, Some(Appended::Conflict), None),
+            (newer, 99, Some(Appended::HigherVote(newer)), Some(newer)),
+        ] {
+            let last = Some(EntryMark { id: log_id(5, index), origin: None });
+            let summary = LogSummary { vote: Some(vote), last, ..LogSummary::default() };
+            assert_eq!(ask(Follower { summary, appended }, own, log_id(5, 100)).await, expected, "{appended:?}");
+        }
+    }
 
     async fn begin(incoming: &Incoming, announced: &[u64]) -> Bytes {
         incoming.begin(announced.iter().flat_map(|number| number.to_le_bytes()).collect()).await.unwrap()
