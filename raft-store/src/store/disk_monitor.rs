@@ -107,7 +107,14 @@ impl DiskMonitor {
         };
         let notice = self.disk.set_blocks_writes(is_needed(own, &voters, has_space));
         self.notify_peers(notice, low_disk).await;
-        self.hand_over("is nearly full", low, &mut low_disk.tried).await;
+        let mut unfit = low;
+        // A leader that can write no more must make way even for the witness, which any transfer lets the others elect.
+        if !self.disk.is_waiting()
+            && let Ok((membership, facts)) = self.reconfigure.look(&self.raft)
+        {
+            unfit.extend(lagging(&membership, &facts, self.view.load().log_id.map(|id| id.index)));
+        }
+        self.hand_over("is nearly full", unfit, &mut low_disk.tried).await;
     }
 
     /// Sends the state of this member's disk to the other voters. The notice is carried in a `Kind::Members` call, because the peer
@@ -178,6 +185,13 @@ impl DiskMonitor {
 fn is_needed(own: u64, voters: &BTreeSet<u64>, has_space: impl Fn(u64) -> bool) -> bool {
     let others = voters.iter().filter(|id| **id != own && has_space(**id));
     voters.contains(&own) && 2 * others.count() <= voters.len()
+}
+
+/// Returns the voters that neither keep up nor have the leader's `applied` entries. They cannot win an election, and each change of the
+/// leader would restart the copy of the state that they may be receiving.
+fn lagging(membership: &Membership, facts: &Facts, applied: Option<u64>) -> Vec<u64> {
+    let lags = |id: &u64| !facts.useful.contains(id) && facts.matched.get(id).copied() < applied;
+    membership.voter_ids().filter(lags).collect()
 }
 
 /// Chooses the next leader: the best successor among the voters that were heard from recently and are not in `unfit`.
@@ -252,5 +266,13 @@ mod tests {
         check(&[3, 4], &[3, 4], None);
         check(&[], &[], None);
         check(&[5], &[], None);
+    }
+
+    /// self-repair.md: "A leader whose disk is nearly full keeps leading until another master has caught up".
+    #[test]
+    fn voter_lags_unless_it_keeps_up_or_has_the_applied_entries() {
+        let members = Membership::from(BTreeMap::from([1, 2, 3, 4].map(|id| (id, crate::raft::MemberInfo::default()))));
+        let facts = Facts { matched: [(1, 90), (2, 89), (3, 89)].into(), useful: [2].into(), ..Facts::default() };
+        assert_eq!(lagging(&members, &facts, Some(90)), [3, 4]);
     }
 }
