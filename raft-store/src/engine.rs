@@ -283,9 +283,10 @@ impl Engine {
     }
 
     /// Returns the disk space in bytes that a database built from this one's rows takes at most. It holds a large value twice where this
-    /// one holds a reference.
+    /// one holds a reference. The large values in `current` are such second copies already.
     pub fn copy_bytes(&self) -> u64 {
-        2 * self.size().0
+        let second_copies = self.property(&[Family::Current], "rocksdb.total-blob-file-size");
+        2 * self.size().0.saturating_sub(second_copies)
     }
 
     /// Returns the number of bytes on disk, and an estimate of how many of them are live data. The estimate counts each value once,

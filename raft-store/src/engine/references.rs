@@ -170,4 +170,18 @@ mod tests {
             assert!(engine.expand_references().is_err());
         }
     }
+
+    #[test]
+    fn space_for_a_copy_is_the_same_with_and_without_references() {
+        const MIB: u64 = 1 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), 1 << 20).unwrap();
+        let noise = (0..MIB / 8).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
+        engine.commit_with_references(&apply(&engine, &[put("a", noise)])).unwrap();
+        engine.flush().unwrap();
+        assert_eq!(engine.copy_bytes() / MIB, 2);
+        engine.expand_references().unwrap();
+        assert_eq!(engine.blob_bytes() / MIB, 2);
+        assert_eq!(engine.copy_bytes() / MIB, 2);
+    }
 }
