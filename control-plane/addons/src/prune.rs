@@ -2,6 +2,7 @@
 //! data.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use api_machinery::{KindTable, ObjectExt, Status, group_version};
 use serde_json::Value;
@@ -113,7 +114,8 @@ impl<'a> Pruner<'a> {
 
 /// Returns whether the object is a custom resource with a finalizer.
 fn has_custom_finalizer(id: &ObjectId, object: &Value) -> bool {
-    object.finalizers().next().is_some() && KindTable::all().kind(&id.group, &id.kind).is_none()
+    static BUILT_IN: LazyLock<KindTable> = LazyLock::new(KindTable::all);
+    object.finalizers().next().is_some() && BUILT_IN.kind(&id.group, &id.kind).is_none()
 }
 
 /// Returns whether the object is a StatefulSet whose PersistentVolumeClaims are deleted with it. This is read from its retention policy,
