@@ -74,6 +74,8 @@ pub struct Store {
     uses_reserve: bool,
     /// The number of bytes by which this handle's requests may exceed the configured size limit.
     extra_request_bytes: usize,
+    /// The number of operations by which this handle's transactions may exceed the configured limit.
+    extra_txn_ops: usize,
     /// How long a write through this handle may be delayed so that it can share one fsync with other writes.
     max_delay: Duration,
     /// The version of the stored users and roles against which this handle's requests were authorized.
@@ -201,7 +203,7 @@ impl Store {
     /// Runs a transaction like [`Store::txn`], and also returns the permit that reserves memory for its response. The memory for responses
     /// is limited, so a transaction with a large response may wait until other callers have dropped their permits.
     pub async fn txn_with_permit(&self, request: TxnRequest) -> Result<(TxnResponse, ResponsePermit), Error> {
-        validate::txn(&request, self.inner.config.max_txn_ops)?;
+        validate::txn(&request, self.inner.config.max_txn_ops.saturating_add(self.extra_txn_ops))?;
         if request.fence.is_none() && txn::is_read_only(&request) {
             if !txn::is_serializable(&request) {
                 self.inner.read_index.wait().await?;
@@ -292,6 +294,11 @@ impl Store {
     /// program has added that many bytes of its own.
     pub fn with_extra_request_bytes(&self, bytes: usize) -> Store {
         Store { extra_request_bytes: bytes, ..self.clone() }
+    }
+
+    /// Returns a handle to the same member whose transactions may exceed `max_txn_ops` by `ops`.
+    pub fn with_extra_txn_ops(&self, ops: usize) -> Store {
+        Store { extra_txn_ops: ops, ..self.clone() }
     }
 
     /// Returns a handle to the same member through which writes may be delayed by up to `max_delay`, but at most a second. A delayed write

@@ -165,7 +165,8 @@ fn journal_bytes(txn: &Txn) -> usize {
 }
 
 async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
-    let member = member.with_extra_request_bytes(journal_bytes(&txn));
+    // The write of a Service has an operation for each node port that it takes or releases.
+    let member = member.with_extra_txn_ops(usize::from(u16::MAX)).with_extra_request_bytes(journal_bytes(&txn));
     let request = store::TxnRequest {
         compare: txn.compares.into_iter().map(compare).collect(),
         success: txn.then.into_iter().map(operation).collect(),

@@ -130,8 +130,6 @@ pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap:
     config.name = member.name.to_owned();
     config.bootstrap = bootstrap;
     config.quota_backend_bytes = member.quota_bytes;
-    // The write of a Service has an operation for each node port that it takes or releases.
-    config.max_txn_ops += usize::from(u16::MAX);
     if member.peer_port != 0 {
         config.peer_urls = vec![peer_url(member.advertise_address, member.peer_port)];
         config.listen_peer_urls = config.peer_urls.clone();

@@ -103,6 +103,7 @@ pub async fn assemble(startup: &Startup, merges: Merges) -> Result<Store, DataEr
         inner: Arc::new(inner),
         uses_reserve: false,
         extra_request_bytes: 0,
+        extra_txn_ops: 0,
         max_delay: Duration::ZERO,
         auth_version: crate::mvcc::auth::TRUSTED,
     })

@@ -263,3 +263,15 @@ async fn the_state_is_unchanged_after_the_log_is_purged_and_the_store_is_reopene
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
     store.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn extra_operations_are_allowed_only_through_their_handle() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).await;
+    let write = |key: usize| RequestOp::Put(PutRequest { key: key.to_string().into(), ..Default::default() });
+    let success = (0..=raft_store::limits::MAX_TXN_OPS).map(write).collect();
+    let request = TxnRequest { success, ..Default::default() };
+    assert!(store.with_extra_txn_ops(1).txn(request.clone()).await.unwrap().succeeded);
+    assert_eq!(store.txn(request).await.err(), Some(Error::TooManyOps));
+    store.shutdown().await;
+}
