@@ -16,7 +16,7 @@ use crate::storage::cache::{CachedObject, with_resource_version};
 use crate::storage::codec::{decode, encode};
 use crate::storage::errors::from_store;
 use crate::storage::event_ttl::EVENTS_PREFIX;
-use crate::storage::store::{Compare, Op, Revision, Txn};
+use crate::storage::store::{Compare, Op, Revision, StoreError, Txn};
 
 /// Additional conditions and operations that are committed in the same transaction as an object, such as address allocations.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +51,25 @@ pub(crate) enum Outcome {
     Changed(Option<Arc<CachedObject>>),
     /// Nobody else has changed the object since it was read, but one of the additional conditions in the transaction's `ExtraOps` failed.
     ExtraCompareFailed,
+}
+
+/// The reason why a write has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    /// The store has not committed the transaction, or does not know whether it has.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Other(#[from] Status),
+}
+
+impl From<WriteError> for Status {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Store(error) => from_store(error),
+            WriteError::Other(status) => status,
+        }
+    }
 }
 
 fn storage_key(resource: &Resource, key: &str) -> Result<Bytes, Status> {
@@ -118,7 +137,7 @@ pub(crate) async fn put(
     current: Option<&CachedObject>,
     value: Bytes,
     mut extra_ops: ExtraOps,
-) -> Result<Outcome, Status> {
+) -> Result<Outcome, WriteError> {
     let stored_at = storage_key(resource, key)?;
     let expected = current.map_or(0, |current| current.revision);
     extra_ops.ops.extend(recorded(core, cx, resource, current, Some(&value)).await?);
@@ -169,7 +188,7 @@ async fn commit(
     expected: Revision,
     op: Op,
     extra_ops: ExtraOps,
-) -> Result<crate::storage::store::TxnResult, Status> {
+) -> Result<crate::storage::store::TxnResult, WriteError> {
     // A webhook with `failurePolicy: Ignore` that the deadline cut off has not allowed the write.
     cx.deadline.map(crate::endpoints::deadline::left).transpose()?;
     let mut compares = vec![Compare::ModRevision { key: key.clone(), revision: expected }];
@@ -177,7 +196,7 @@ async fn commit(
     let mut then = vec![op];
     then.extend(extra_ops.ops);
     let txn = Txn { compares, then, otherwise: vec![Op::Get { key }], fence: cx.fence.clone() };
-    let result = core.store.txn(txn).await.map_err(from_store)?;
+    let result = core.store.txn(txn).await?;
     if result.succeeded {
         cx.recorder.written();
     }

@@ -22,11 +22,6 @@ pub fn from_store(error: StoreError) -> Status {
     }
 }
 
-/// Returns whether a write was rejected because the store is full, or because the object is too large for it.
-pub(crate) fn is_lack_of_space(status: &Status) -> bool {
-    status.code == 413 || status.message == from_store(StoreError::NoSpace).message
-}
-
 /// Returns the `Status` for a cache that did not reach the revision that a read needs.
 pub(crate) fn from_feed(error: FeedError) -> Status {
     match error {

@@ -12,12 +12,11 @@ use validation::GarbageCollectionPolicy;
 use super::update::write_dry;
 use crate::endpoints::Context;
 use crate::handlers::unparsed::Unparsed;
-use crate::handlers::write::Outcome;
+use crate::handlers::write::{Outcome, WriteError};
 use crate::handlers::{Core, allocation, write};
 use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
-use crate::storage::errors::is_lack_of_space;
-use crate::storage::store::Entry;
+use crate::storage::store::{Entry, StoreError};
 
 pub(super) const ORPHAN: &str = "orphan";
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
@@ -247,14 +246,16 @@ pub(super) async fn carry_out(
     match step {
         Step::Remove => finish(core, cx, resource, current, object, dry_run).await,
         Step::Nothing => Ok(Outcome::Unchanged),
-        Step::Mark(marked) => store_marked(core, cx, resource, current, unparsed, marked, dry_run).await,
+        Step::Mark(marked) => Ok(store_marked(core, cx, resource, current, unparsed, marked, dry_run).await?),
         Step::Force(marked) => match store_marked(core, cx, resource, current, unparsed, marked, dry_run).await {
             Ok(Outcome::Done(json)) if !dry_run => {
                 finish(core, cx, resource, &written(current, json)?, object, false).await
             }
             // The removal needs no space, and is the way to free some.
-            Err(status) if is_lack_of_space(&status) => finish(core, cx, resource, current, object, dry_run).await,
-            outcome => outcome,
+            Err(WriteError::Store(StoreError::NoSpace | StoreError::TooLarge(_))) => {
+                finish(core, cx, resource, current, object, dry_run).await
+            }
+            outcome => Ok(outcome?),
         },
     }
 }
@@ -267,7 +268,7 @@ async fn store_marked(
     unparsed: &Unparsed<'_>,
     mut marked: Value,
     dry_run: bool,
-) -> Result<Outcome, Status> {
+) -> Result<Outcome, WriteError> {
     marked.remove_field(&["metadata", "resourceVersion"]);
     let value = unparsed.encode(resource, &mut marked).await?;
     if dry_run {

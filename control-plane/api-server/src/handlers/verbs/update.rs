@@ -313,7 +313,7 @@ async fn attempt_update(
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
     }
-    write::put(core, cx, resource, &current.key, Some(current), value, extra_ops).await
+    Ok(write::put(core, cx, resource, &current.key, Some(current), value, extra_ops).await?)
 }
 
 /// Restores the `managedFields` timestamps of `old` in `object` if the two objects differ in nothing else, so that no write is needed. This
