@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Client, ObjectReader};
+use api_client::{Client, ObjectKey, ObjectReader, wait_until_missing};
 use api_machinery::Status;
 use api_server::ensure_security_objects;
 use pki::Pki;
@@ -17,8 +17,6 @@ use crate::{cluster_dns, kubeadm, published_settings};
 /// How long a start waits for the objects, which the first nodes and clients usually need.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
-/// How often the watch cache is checked for deleted objects.
-const RESYNC: Duration = Duration::from_secs(10);
 const CHECK: &str = "bootstrap-objects";
 const FIX: &str = "let the webhook, policy or quota that the message names admit the object; the write is retried";
 
@@ -72,13 +70,11 @@ impl BootstrapObjects {
 
     /// Returns once a ConfigMap is missing that aggregated API servers or nodes need for their start.
     pub async fn wait_for_deletion(&self) {
-        let is_missing = |name: &str| self.reader.get("", "configmaps", "kube-system", name).is_none();
-        loop {
-            tokio::time::sleep(RESYNC).await;
-            let lacks_settings = !self.config.is_api_only() && is_missing(published_settings::NAME);
-            if lacks_settings || is_missing("extension-apiserver-authentication") {
-                return;
-            }
+        let backend = self.admin.backend().as_ref();
+        let missing = |name: &str| wait_until_missing(backend, "", "configmaps", ObjectKey::new("kube-system", name));
+        tokio::select! {
+            () = missing("extension-apiserver-authentication") => {}
+            () = missing(published_settings::NAME), if !self.config.is_api_only() => {}
         }
     }
 

@@ -10,15 +10,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use api_client::{Client, DeleteOptions, Verb};
+use api_client::{Client, DeleteOptions, ObjectKey, RawEvent, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use k8s_openapi::List;
 use k8s_openapi::api::core::v1::Endpoints;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
@@ -26,33 +27,55 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
                       ?labelSelector=kubernetes.io%2Fservice-name%3Dkubernetes";
 /// The wait before a write that failed is tried again.
 const RETRY: Duration = Duration::from_millis(300);
-/// How often endpoints that were deleted or changed are repaired. It is upstream's interval.
-const RESYNC: Duration = Duration::from_secs(10);
+/// The shortest time between two repairs, so that a client that keeps changing the endpoints causes no hot loop.
+const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+/// The maximum number of changes that one repair answers.
+const BATCH: usize = 1024;
 
 /// The API addresses of the live masters, by name.
 pub type LivingMasters = watch::Receiver<BTreeMap<String, SocketAddr>>;
 
-/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until the token `term` is cancelled.
-pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationToken) {
-    let work = async {
-        loop {
-            let masters = advertised(living.borrow_and_update().values());
-            if !masters.is_empty()
-                && let Err(status) = write(&client, &masters).await
-            {
-                tracing::warn!(%status, "failed to update the endpoints of the Service default/kubernetes");
-                tokio::time::sleep(RETRY).await;
-                continue;
-            }
-            if matches!(tokio::time::timeout(RESYNC, living.changed()).await, Ok(Err(_))) {
-                return std::future::pending().await;
-            }
+/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until the future is dropped.
+///
+/// # Errors
+///
+/// Fails if a watch cannot be started, or ends.
+pub async fn keep(client: Client, mut living: LivingMasters) -> Result<(), Status> {
+    let mut changes = changes(&client)?.ready_chunks(BATCH);
+    loop {
+        let masters = advertised(living.borrow_and_update().values());
+        if !masters.is_empty()
+            && let Err(status) = write(&client, &masters).await
+        {
+            tracing::warn!(%status, "failed to update the endpoints of the Service default/kubernetes");
+            tokio::time::sleep(RETRY).await;
+            continue;
         }
-    };
-    tokio::select! {
-        () = work => {}
-        () = term.cancelled() => {}
+        let changed = async {
+            tokio::time::sleep(REPAIR_PAUSE).await;
+            changes.next().await
+        };
+        tokio::select! {
+            Ok(()) = living.changed() => {}
+            batch = changed => if batch.is_none() {
+                return Err(Status::service_unavailable("the watch of the endpoints has ended"));
+            },
+        }
     }
+}
+
+/// Returns a stream that yields whenever the Service's Endpoints or EndpointSlices may have changed.
+fn changes(client: &Client) -> Result<BoxStream<'static, ()>, Status> {
+    let endpoints = client.backend().watch_namespace("", "endpoints", NAMESPACE)?;
+    let slices = client.backend().watch_namespace("discovery.k8s.io", "endpointslices", NAMESPACE)?;
+    let change = |event: RawEvent| {
+        let is_relevant = match event {
+            RawEvent::Applied { json } | RawEvent::Deleted { json } => ObjectKey::of_json(&json).name.starts_with(NAME),
+            RawEvent::Synced | RawEvent::Restarted => true,
+        };
+        std::future::ready(is_relevant.then_some(()))
+    };
+    Ok(stream::select(endpoints, slices).filter_map(change).boxed())
 }
 
 /// Returns the masters' addresses that may be published as endpoints, sorted and without duplicates. Loopback and unspecified addresses are

@@ -119,6 +119,10 @@ impl Backend for Loopback {
         self.watch_scope(group, plural, Scope::everything())
     }
 
+    fn watch_namespace(&self, group: &str, plural: &str, namespace: &str) -> Result<WatchStream, Status> {
+        self.watch_scope(group, plural, Scope::in_namespace(namespace))
+    }
+
     fn watch_metadata(
         &self,
         group: &str,

@@ -146,7 +146,7 @@ impl ApiServer {
         watch_extensions(&core, &backend, built_in, &tasks).await;
         retry_while_unavailable(|| bootstrap(&core)).await?;
         start_flow_control(&core, &backend, &reader, &tasks).await;
-        keep_bootstrap_objects(core.clone(), reader.clone(), &tasks);
+        keep_bootstrap_objects(core.clone(), &tasks);
         maintain(&core, &tasks);
         Ok(Self {
             address: accept(listener.map(Arc::new), config.tls, &core, &connections),
@@ -309,9 +309,9 @@ async fn start_flow_control(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &
     tasks.spawn(check.keep_running(core.stop.clone(), move || controller.clone().run()));
 }
 
-fn keep_bootstrap_objects(core: Arc<Core>, reader: Arc<dyn ObjectReader>, tasks: &TaskTracker) {
+fn keep_bootstrap_objects(core: Arc<Core>, tasks: &TaskTracker) {
     let check = core.health.check("system-objects", TASK_FIX);
-    tasks.spawn(check.keep_running(core.stop.clone(), move || bootstrap::keep(core.clone(), reader.clone())));
+    tasks.spawn(check.keep_running(core.stop.clone(), move || bootstrap::keep(core.clone())));
 }
 
 /// Starts the background tasks for the store's compaction and for the API server's readiness probe.

@@ -99,6 +99,11 @@ pub trait Backend: Send + Sync + 'static {
     /// for the trusted shared informers.
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status>;
 
+    /// Starts a watch like [`Backend::watch`], but the watch may leave out the objects that are not in `_namespace`, unless that is empty.
+    fn watch_namespace(&self, group: &str, plural: &str, _namespace: &str) -> Result<WatchStream, Status> {
+        self.watch(group, plural)
+    }
+
     /// Starts a watch like [`Backend::watch`], but the watch may leave out updates that change none of the `metadata` fields that are named
     /// in `_members`.
     fn watch_metadata(

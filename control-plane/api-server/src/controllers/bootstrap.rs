@@ -4,20 +4,17 @@
 //! Upstream: `pkg/controlplane/controller/systemnamespaces`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use api_client::{Backend, Call, ObjectReader, User, Verb};
+use api_client::{Backend, Call, ObjectKey, User, Verb, wait_until_missing};
 use api_machinery::{ObjectExt, Status};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::handlers::{Core, allocation};
 
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
-/// How often deleted objects are looked for. Upstream has the same interval for the Service.
-const RESYNC: Duration = Duration::from_secs(10);
 
 /// Creates the bootstrap objects that are missing.
 ///
@@ -38,19 +35,19 @@ pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
 }
 
 /// Creates deleted bootstrap objects again. For example, `kubectl delete all --all` deletes the `kubernetes` Service. Never returns.
-pub(crate) async fn keep(core: Arc<Core>, reader: Arc<dyn ObjectReader>) {
+pub(crate) async fn keep(core: Arc<Core>) {
     let objects = objects(&core);
     let backend = crate::loopback::Loopback::for_bootstrap(core);
+    join_all(objects.iter().map(|(path, object)| keep_one(&backend, path, object))).await;
+}
+
+async fn keep_one(backend: &impl Backend, path: &str, object: &Value) {
+    let group = object.api_version().split_once('/').map_or("", |(group, _)| group);
+    let plural = path.rsplit('/').next().unwrap_or_default();
     loop {
-        tokio::time::sleep(RESYNC).await;
-        for (path, object) in &objects {
-            let group = object.api_version().split_once('/').map_or("", |(group, _)| group);
-            let plural = path.rsplit('/').next().unwrap_or_default();
-            if reader.get(group, plural, object.namespace(), object.name()).is_none()
-                && let Err(status) = ensure(&backend, path, object).await
-            {
-                tracing::warn!(%status, plural, name = object.name(), "failed to create a deleted object again; retrying");
-            }
+        wait_until_missing(backend, group, plural, ObjectKey::new(object.namespace(), object.name())).await;
+        if let Err(status) = ensure(backend, path, object).await {
+            tracing::warn!(%status, plural, name = object.name(), "failed to create a deleted object again; retrying");
         }
     }
 }
