@@ -285,20 +285,21 @@ impl KindCache {
     /// Replaces each cached object that `presentation` changes. No watcher is notified, because this does not count as a change.
     /// Afterwards, reads and watches can no longer start at earlier revisions.
     fn renew(&self, presentation: &dyn Presentation) {
-        let objects = self.all(&Scope::everything());
         let mut budget = GrowthBudget::default();
-        let renewed: Vec<_> =
-            objects.iter().filter_map(|old| Some((old, presentation.of(old, &mut budget)?))).collect();
-        if renewed.is_empty() {
-            return;
-        }
-        let mut state = self.state.write();
-        for (old, new) in renewed {
-            let held = state.objects.get(&old.key);
-            if held.is_some_and(|held| Arc::ptr_eq(held, old)) {
+        let mut has_renewed = false;
+        // One at a time, so that the kind is never in memory twice.
+        for old in self.all(&Scope::everything()) {
+            let Some(new) = presentation.of(&old, &mut budget) else { continue };
+            has_renewed = true;
+            let mut state = self.state.write();
+            if state.objects.get(&old.key).is_some_and(|held| Arc::ptr_eq(held, &old)) {
                 state.objects.insert(&new);
             }
         }
+        if !has_renewed {
+            return;
+        }
+        let mut state = self.state.write();
         let since = self.exact(&state);
         state.history = History::new(since);
         state.renewed = since;

@@ -229,3 +229,30 @@ proptest! {
         prop_assert_eq!(woken(Scope::of_metadata(&["uid"]), &states), filtered_afterwards(&states, Value::is_object, is_replaced));
     }
 }
+
+/// Copies each object, and records how many of the originals are still in memory at that time.
+#[derive(Debug)]
+struct Copies {
+    originals: Vec<std::sync::Weak<CachedObject>>,
+    in_memory: Mutex<Vec<usize>>,
+}
+
+impl Presentation for Copies {
+    fn of(&self, object: &CachedObject, _: &mut GrowthBudget) -> Option<Arc<CachedObject>> {
+        self.in_memory.lock().push(self.originals.iter().filter(|original| original.strong_count() > 0).count());
+        CachedObject::new(object.key.clone(), &object.rewritten(object.parse())).map(Arc::new)
+    }
+}
+
+#[test]
+fn new_presentation_frees_each_object_before_it_copies_the_next() {
+    let cache = KindCache::new("/registry/secrets/".to_owned(), Layout::Whole, Arc::default(), 0);
+    for revision in 1..=3 {
+        put(&cache, "a", &revision.to_string(), revision);
+    }
+    cache.state.write().history = History::new(3);
+    let originals = cache.all(&Scope::everything()).iter().map(Arc::downgrade).collect();
+    let copies = Arc::new(Copies { originals, in_memory: Mutex::default() });
+    cache.present(Some(copies.clone()));
+    assert_eq!(*copies.in_memory.lock(), [3, 2, 1]);
+}
