@@ -6,6 +6,8 @@ pub(crate) mod component_port;
 pub(crate) mod config;
 mod listener;
 pub(crate) mod security;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::path::Path;

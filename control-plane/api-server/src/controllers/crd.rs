@@ -191,7 +191,9 @@ fn sync(mut crds: Crds, changes: Changes, core: &Core) -> Synced {
             if let Some(before) = &before {
                 crd.inherit_views(before);
             }
-            crate::registry::crd::apply_defaults(&crd);
+            if !before.as_ref().is_some_and(|before| before.has_same_spec(&crd)) {
+                crate::registry::crd::apply_defaults(&crd);
+            }
             Some(Arc::new(crd))
         });
         crds.extend(crd.map(|crd| (name, crd)));

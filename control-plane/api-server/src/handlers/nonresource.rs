@@ -75,7 +75,11 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     if path.starts_with("/api") || path.starts_with("/openapi") {
         // Who has seen a CRD on any server finds what it defines. Without a quorum, discovery shows what is known.
         let _ = tokio::time::timeout(DISCOVERY_SYNC_TIMEOUT, core.caches.catch_up()).await;
-        core.registry.settle(&core.caches).await?;
+        let settled = core.registry.settle(&core.caches).await;
+        // It does so too while the objects of a changed CRD are processed, but not to controllers, which must not overlook a kind.
+        if cx.origin.remote.is_none() {
+            settled?;
+        }
     }
     for (prefix, handler) in TABLE {
         let Some(rest) = path.strip_prefix(prefix) else {

@@ -195,25 +195,24 @@ async fn remove_all(core: &Core, resource: &Resource, crd_name: &str) -> Result<
         if !crd.is_some_and(|crd| is_needed(&crd.object.parse())) {
             return Ok(());
         }
-        match remove(core, resource, &objects).await {
+        match remove(core, resource, objects).await {
             Err(status) if status.is_conflict() && conflicts < CONFLICTS_LIMIT => conflicts += 1,
             outcome => return outcome,
         }
     }
 }
 
-async fn remove(core: &Core, resource: &Resource, objects: &[Arc<CachedObject>]) -> Result<(), Status> {
-    let removals = objects.iter().map(|object| async move {
+async fn remove(core: &Core, resource: &Resource, objects: Vec<Arc<CachedObject>>) -> Result<(), Status> {
+    let removals = objects.into_iter().map(|object| async move {
         let options =
             &DeleteOptions { resource_version: Some(object.revision.to_string()), ..DeleteOptions::default() };
-        let cx = context(resource, object);
+        let cx = context(resource, &object);
         let name = object.name();
         match verbs::delete_object(core, &cx, resource, name, options, &unchecked).await {
             Err(status) if !status.is_not_found() => Err(status),
             _ => Ok(()),
         }
     });
-    let removals: Vec<_> = removals.collect();
     let outcomes: Vec<Result<(), Status>> =
         futures::stream::iter(removals).buffer_unordered(CONCURRENT).collect().await;
     outcomes.into_iter().collect()

@@ -138,6 +138,11 @@ impl CrdInfo {
             && self.has_same_definition(object)
     }
 
+    /// Returns whether `next` is the same CRD with the same `spec`, so that it presents the stored objects in the same way.
+    pub fn has_same_spec(&self, next: &Self) -> bool {
+        next.spec.uid == self.spec.uid && part(&self.object.json(), &["spec"]) == part(&next.object.json(), &["spec"])
+    }
+
     fn has_same_definition(&self, object: &CachedObject) -> bool {
         let same = |path| part(&self.object.json(), path) == part(&object.json(), path);
         same(&["spec"]) && same(&["status", "acceptedNames"]) && same(&["status", "storedVersions"])

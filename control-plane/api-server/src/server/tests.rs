@@ -1,0 +1,58 @@
+//! Tests what remote clients get from a server that is busy.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use api_client::Verb;
+use api_machinery::Status;
+use auth::UserInfo;
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::{Request, Response};
+use crate::testing::cluster::{Cluster, JSON};
+
+/// Sends a GET request as a remote client, and leaves the response unread.
+async fn get(cluster: &Cluster, user: &str, path: &str) -> Result<Response, Status> {
+    let user = UserInfo { name: user.into(), groups: vec!["system:authenticated".into()], ..UserInfo::default() };
+    let request = Request {
+        method: http::Method::GET,
+        path: path.into(),
+        query: String::new(),
+        headers: http::HeaderMap::new(),
+        body: RequestBody::Ready(Bytes::new()),
+        peer: None,
+        remote: Some(Ipv4Addr::LOCALHOST.into()),
+        connection: None,
+        user: Some(Arc::new(user)),
+        fence: None,
+        upgrade: None,
+        undo: None,
+        is_bootstrap: false,
+    };
+    cluster.server.core.handle(request).await
+}
+
+#[tokio::test]
+async fn discovery_serves_clients_but_not_controllers_while_a_changed_crd_is_processed() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let cluster = Cluster::start().await;
+    let core = &cluster.server.core;
+    let mut changes = core.registry.changes();
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let names = json!({"plural": "things", "kind": "Thing"});
+    let spec = json!({"group": "example.com", "scope": "Cluster", "names": names, "versions": [version]});
+    cluster.post(CRDS, &json!({"metadata": {"name": "things.example.com"}, "spec": spec})).await;
+    while core.registry.resource("example.com", "v1", "things").is_none() {
+        changes.changed().await.expect("the registry exists");
+    }
+    core.registry.catch_up(&core.caches).await.expect("synced");
+
+    core.registry.reached(0);
+    let controller = cluster.ask(Verb::Get, "/apis", JSON, &Value::Null);
+    let (client, controller) = tokio::join!(get(&cluster, "reader", "/apis"), controller);
+    assert_eq!(client.err(), None);
+    assert_eq!(controller.expect_err("not synced").0, 504);
+}
