@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use api_machinery::Status;
 use bytes::{Bytes, BytesMut};
+use flow_control::Reservation;
 use futures::{Stream, StreamExt};
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::timeout;
@@ -76,6 +77,20 @@ impl ResponseBody {
             Self::List(list) => Ok(list.into_bytes()),
             Self::Pieces(pieces) => joined(pieces).map_err(Status::internal_error),
             Self::Stream(stream) => received(stream, limit).await.map_err(Status::internal_error),
+        }
+    }
+
+    /// Keeps `reservation` for as long as a chunked body is being sent.
+    pub fn holding(self, reservation: Reservation<'static>) -> Self {
+        match self {
+            Self::List(mut list) => {
+                list.reservation.replace(reservation);
+                Self::List(list)
+            }
+            Self::Pieces(pieces) => Self::Pieces(Box::new(pieces.inspect(move |_| {
+                let _held = &reservation;
+            }))),
+            other => other,
         }
     }
 

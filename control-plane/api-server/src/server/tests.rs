@@ -56,3 +56,25 @@ async fn discovery_serves_clients_but_not_controllers_while_a_changed_crd_is_pro
     assert_eq!(client.err(), None);
     assert_eq!(controller.expect_err("not synced").0, 504);
 }
+
+#[tokio::test]
+async fn user_with_many_unread_lists_gets_429_until_one_ends() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    let cluster = Cluster::start().await;
+    for user in ["careless", "neighbour"] {
+        cluster.grant(user, &["list"], "", &["configmaps"]).await;
+    }
+    cluster.post(MAPS, &json!({"metadata": {"name": "large"}, "data": {"text": "x".repeat(400_000)}})).await;
+    let mut unread = Vec::new();
+    let rejection = loop {
+        match get(&cluster, "careless", MAPS).await {
+            Ok(list) => unread.push(list),
+            Err(status) => break status,
+        }
+        assert!(unread.len() < 500, "unread lists have no limit");
+    };
+    assert_eq!(rejection.code, 429);
+    assert_eq!(get(&cluster, "neighbour", MAPS).await.err(), None);
+    unread.pop();
+    assert_eq!(get(&cluster, "careless", MAPS).await.err(), None);
+}

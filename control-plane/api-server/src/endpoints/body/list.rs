@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flow_control::Reservation;
 use parking_lot::Mutex;
 
 use super::{Items, UNREAD_TIMEOUT, unread};
@@ -43,6 +44,8 @@ pub(crate) struct ListBody {
     large: Bytes,
     tail: Bytes,
     remaining: u64,
+    /// What the list's user is charged until the body is dropped.
+    pub(super) reservation: Option<Reservation<'static>>,
 }
 
 impl ListBody {
@@ -58,6 +61,7 @@ impl ListBody {
             large: Bytes::new(),
             tail: Bytes::from_static(tail),
             remaining,
+            reservation: None,
         }
     }
 

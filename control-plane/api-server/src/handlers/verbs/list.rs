@@ -1,21 +1,46 @@
 //! Handles the `list` verb, which returns the objects of a kind at one revision. The result is paginated if the client asks for that.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use api_machinery::{ListMeta, Status};
+use flow_control::{Budget, Reservation};
 
 use super::list_token::ContinueToken;
 use crate::endpoints::negotiation::Shape;
 use crate::endpoints::{Context, Response, render};
 use crate::handlers::Core;
 use crate::registry::Resource;
-use crate::storage::cache::{CachedObject, KindCache, Page, Selected};
+use crate::storage::cache::{Account, CachedObject, KindCache, Page, Selected};
 use crate::storage::errors::from_store;
 use crate::storage::scope::{ReadRevision, Scope};
 
+/// The bytes of a list that a connection buffers if its client does not read. Smaller lists are not charged.
+const BUFFERED_BYTES: usize = 320 << 10;
+const TOO_MANY_UNSENT: &str = "Too many lists have not been read, please try again later.";
+
+/// The memory of the lists that are being sent. Unlike upstream's, they hold no seats, which would bound their number.
+static UNSENT: LazyLock<Budget> = LazyLock::new(|| Budget::new(256 << 20));
+
 pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let (meta, objects) = read(core, cx, resource).await?;
-    render::list(&core.heavy, cx, resource, &meta, objects).await
+    let reservation = reserve(cx, &objects)?;
+    let mut response = render::list(&core.heavy, cx, resource, &meta, objects).await?;
+    if let Some(reservation) = reservation {
+        response.body = response.body.holding(reservation);
+    }
+    Ok(response)
+}
+
+/// Charges a large list to its user. Superusers and callers in the process are exempt.
+fn reserve(cx: &Context, objects: &[Arc<CachedObject>]) -> Result<Option<Reservation<'static>>, Status> {
+    let is_exempt = cx.origin.remote.is_none() || cx.user.is_in_group(auth::SUPERUSERS);
+    let room = objects.iter().try_fold(BUFFERED_BYTES, |room, object| room.checked_sub(object.json_len()));
+    if is_exempt || room.is_some() {
+        return Ok(None);
+    }
+    let account = Account { budget: &UNSENT, ..Account::of(&cx.user.name) };
+    let reservation = account.reserve(BUFFERED_BYTES + size_of_val(objects));
+    reservation.map(Some).ok_or_else(|| Status::too_many_requests(TOO_MANY_UNSENT, 1))
 }
 
 /// Reads the objects that a list request selects, or the requested page of them, with the list's metadata.

@@ -98,6 +98,24 @@ mod tests {
     use crate::storage::store::Entry;
 
     #[test]
+    fn watch_is_charged_for_its_many_initial_objects_until_it_has_sent_them() {
+        let value = r#"{"metadata":{}}"#;
+        let entry = Entry { key: "/a".into(), value: value.into(), create_revision: 1, mod_revision: 1, lease: 0 };
+        let object = Arc::new(CachedObject::new("a".into(), &entry).expect("an object"));
+        let account = Account { budget: Box::leak(Box::new(Budget::new(2 * SMALL_BYTES))), holder: 1 };
+        let mut watchers = Watchers::default();
+        let mut watch = || {
+            let watcher = watchers.add(Interest::All, Scope::everything().into(), 0, Default::default());
+            Watch::with_state(watcher, vec![object.clone(); SMALL_BYTES / size_of::<usize>()], 1)
+        };
+        let mut first = watch();
+        assert!(first.charge_to(account));
+        assert!(!watch().charge_to(account));
+        while first.next_change().is_some() {}
+        assert!(watch().charge_to(account));
+    }
+
+    #[test]
     fn unread_watches_of_different_objects_keep_a_bounded_amount_of_events() {
         let value = format!(r#"{{"metadata":{{}},"text":"{}"}}"#, "x".repeat(1 << 20));
         let entry = Entry { key: "/a".into(), value: value.into(), create_revision: 1, mod_revision: 1, lease: 0 };

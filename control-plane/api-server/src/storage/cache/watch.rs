@@ -5,18 +5,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use flow_control::Reservation;
 use futures::StreamExt;
 
 use super::CachedObject;
 use super::event::{CacheEvent, EventType};
 use super::replay::{Batches, ResumeError};
-use super::unread::{Account, Charge};
+use super::unread::{Account, Charge, SMALL_BYTES};
 use super::watcher::{Watcher, WatcherEvents};
 use crate::storage::store::Revision;
 
 /// A running watch. Dropping it ends it.
 pub(crate) struct Watch {
     pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
+    /// The charge for the references in `existing`, which no other watch shares.
+    existing_charge: Option<Reservation<'static>>,
     /// The revision at which the initial objects in `existing` were read, which is reported to the client when the initial events end. It
     /// is `None` once the client has been told that they have ended, or if it requested no initial events.
     pub(super) complete: Option<Revision>,
@@ -45,13 +48,15 @@ pub(crate) enum Change {
 
 impl Watch {
     /// Creates a watch that first sends the objects that exist at `revision`.
-    pub(super) fn with_state(watcher: Watcher, existing: Vec<Arc<CachedObject>>, revision: Revision) -> Self {
+    pub(super) fn with_state(watcher: Watcher, mut existing: Vec<Arc<CachedObject>>, revision: Revision) -> Self {
+        existing.shrink_to_fit();
         Self { complete: Some(revision), existing: existing.into_iter(), ..Self::of_changes(watcher) }
     }
 
     pub(super) fn of_changes(watcher: Watcher) -> Self {
         Self {
             existing: Vec::new().into_iter(),
+            existing_charge: None,
             complete: None,
             watcher,
             events: VecDeque::new(),
@@ -92,6 +97,13 @@ impl Watch {
     pub fn charge_to(&mut self, account: Account) -> bool {
         self.watcher.charge_to(account);
         self.charge = Charge::to(account);
+        let bytes = size_of_val(self.existing.as_slice());
+        if bytes >= SMALL_BYTES {
+            self.existing_charge = account.reserve(bytes);
+            if self.existing_charge.is_none() {
+                return false;
+            }
+        }
         self.charge_events()
     }
 
@@ -112,6 +124,7 @@ impl Watch {
         if let Some(revision) = self.complete.take() {
             // Frees the emptied buffer.
             self.existing = Vec::new().into_iter();
+            self.existing_charge = None;
             return Some(Change::Complete(revision));
         }
         while let Some(event) = self.events.pop_front() {
