@@ -18,6 +18,11 @@ const POD: &[Limit] = &[
             + values(&spec["affinity"]["podAntiAffinity"])
             + values(&spec["topologySpreadConstraints"])
     }),
+    // In the scheduler and the controllers, a variable takes up to 30 times the memory of its JSON.
+    (10_000, "environment variables in its containers and init containers", |spec| {
+        let containers = spec.list(&["containers"]).iter().chain(spec.list(&["initContainers"]));
+        containers.map(|container| lengths(container, &["env", "envFrom"])).sum()
+    }),
     (20_000, "values in nodeAffinity and tolerations", |spec| {
         values(&spec["affinity"]["nodeAffinity"]) + values(&spec["tolerations"])
     }),
@@ -86,6 +91,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn variables_of_all_containers_count_towards_one_limit() {
+        for (each, is_accepted) in [(5_000, true), (5_001, false)] {
+            let containers = json!([{"env": vec![json!({}); each]}]);
+            let pod = json!({"spec": {"containers": containers, "initContainers": containers}});
+            let mut errors = FieldErrors::new();
+            check_size_limits("", "Pod", &pod, None, &mut errors);
+            assert_eq!(errors.is_empty(), is_accepted, "{each}");
+        }
+    }
 
     #[test]
     fn stored_object_over_a_size_limit_may_be_updated_but_not_grow() {
