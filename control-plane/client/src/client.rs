@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use api_machinery::Status;
+use api_machinery::{Status, scan};
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
@@ -113,6 +113,12 @@ impl Client {
     /// Lists the objects of a namespace, or of the whole cluster. The result is current, unlike an informer's, which may lag.
     pub async fn list<K: Kind>(&self, namespace: Option<&str>) -> Result<Vec<K>, Status> {
         self.items(path::<K>(namespace, "", "")).await
+    }
+
+    /// Lists objects like [`Self::list`], but parses one at a time and passes it to `visitor`. It is for kinds that tenants can fill.
+    pub async fn visit<K: Kind>(&self, namespace: Option<&str>, visitor: impl FnMut(K)) -> Result<(), Status> {
+        let body = self.raw(Verb::Get, path::<K>(namespace, "", ""), "application/json", Bytes::new()).await?;
+        visit_items(&body, visitor)
     }
 
     /// Fetches one object with a list request, for a user who may list but not get.
@@ -298,6 +304,14 @@ fn decode<K: Kind>(body: &[u8]) -> Result<K, Status> {
     read(body).map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
 }
 
+fn visit_items<K: Kind>(list: &[u8], mut visitor: impl FnMut(K)) -> Result<(), Status> {
+    let items = scan::find(list, &["items"]).ok_or_else(|| Status::internal_error("the list has no items"))?;
+    for item in scan::items(items) {
+        visitor(decode(item)?);
+    }
+    Ok(())
+}
+
 fn path<K: Kind>(namespace: Option<&str>, name: &str, subresource: &str) -> String {
     let mut path =
         if K::GROUP.is_empty() { format!("/api/{}", K::VERSION) } else { format!("/apis/{}/{}", K::GROUP, K::VERSION) };
@@ -327,8 +341,23 @@ pub fn escape(text: &str) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use super::path;
+    use super::{path, visit_items};
     use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+
+    #[test]
+    fn each_item_is_visited_before_the_next_is_parsed_and_none_is_skipped_in_silence() {
+        for (list, expected, is_ok) in [
+            (r#"{"items":[]}"#, "", true),
+            (r#"{"items":[{"metadata":{"name":"a"}},{"metadata":{"name":"b"}}]}"#, "ab", true),
+            (r#"{"items":[{"metadata":{"name":"a"}},{"metadata":1}]}"#, "a", false),
+            ("{}", "", false),
+        ] {
+            let mut names = String::new();
+            let outcome = visit_items(list.as_bytes(), |pod: Pod| names.extend(pod.metadata.name));
+            assert_eq!(names, expected, "{list}");
+            assert_eq!(outcome.is_ok(), is_ok, "{list}");
+        }
+    }
 
     #[test]
     fn request_paths_follow_the_url_layout_of_the_kubernetes_api() {

@@ -193,6 +193,12 @@ impl<K: Kind> Informer<K> {
         self.select(namespace, &[], |_| true)
     }
 
+    /// Iterates over all objects, parsing them one at a time.
+    pub fn iter(&self) -> impl Iterator<Item = Arc<K>> {
+        let entries = self.store().all();
+        entries.into_iter().map(|entry| self.object(&entry))
+    }
+
     /// Iterates over the objects of a namespace, parsing them one at a time.
     pub fn iter_namespace(&self, namespace: &str) -> impl Iterator<Item = Arc<K>> {
         let entries = self.store().select(namespace, &[], &|_| true);

@@ -73,7 +73,7 @@ pub fn register(shared: &Arc<Shared>) -> [Collector; 2] {
             page.series(name, &[("queue", queue)], length as f64, None);
         }
     });
-    [pending, PodResources.collect(move |page| resources::write(page, &pods.list()))]
+    [pending, PodResources.collect(move |page| resources::write(page, &pods))]
 }
 
 fn profile(pod: &PodInfo) -> &str {

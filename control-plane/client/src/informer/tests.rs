@@ -58,6 +58,9 @@ fn informer_keeps_few_pods_parsed_and_selects_pod_summaries_by_label_without_par
     let selected = names.select("ns", &[("app", "3")], |_| true);
     assert_eq!(Vec::from_iter(selected.iter().map(|name| &name.0)), ["6", "7"]);
     assert!((0..=50).all(|serial| pods.0.parsed.lock().get(serial).is_none()));
+    let visited = Vec::from_iter(pods.iter().map(|pod| Arc::downgrade(&pod)));
+    assert_eq!(visited.len(), 50);
+    assert!(visited.iter().filter(|pod| pod.strong_count() > 0).count() <= 20);
     let (first, second) = (pods.list(), pods.list());
     assert!(first.iter().zip(&second).all(|(a, b)| Arc::ptr_eq(a, b)), "a large read is parsed once");
 }

@@ -2,21 +2,20 @@
 //!
 //! Upstream: `pkg/scheduler/metrics/resources`.
 
-use std::sync::Arc;
-
+use api_client::Informer;
 use component_helpers::resource::{Field, Options, pod_total};
 use component_metrics::{Kind, Page};
 use corev1_helpers::TypedPod;
 use k8s_openapi::api::core::v1::Pod;
 
-pub fn write(page: &mut Page, pods: &[Arc<Pod>]) {
+pub fn write(page: &mut Page, pods: &Informer<Pod>) {
     for (name, help, field) in [
         ("kube_pod_resource_request", "What a pod requests", Field::Requests),
         ("kube_pod_resource_limit", "What a pod is limited to", Field::Limits),
     ] {
         page.family(name, Kind::Gauge, help);
         for pod in pods.iter().filter(|pod| !corev1_helpers::is_pod_terminal(pod)) {
-            write_pod(page, name, pod, field);
+            write_pod(page, name, &pod, field);
         }
     }
 }

@@ -72,9 +72,12 @@ impl Controller for Claims {
         due.retain(|claim| !claim.is_deleting() || !self.is_known_to_be_used(claim));
         if due.iter().any(|claim| claim.is_deleting()) {
             // The informer may not show a new pod yet: only the API knows for certain that there is none.
-            let mut pods = client.list::<Pod>(Some(&key.name)).await?;
-            pods.retain(|pod| claim_names(pod).next().is_some());
-            due.retain(|claim| !claim.is_deleting() || !pods.iter().any(|pod| uses(pod, claim)));
+            let keep_unused = |pod: Pod| {
+                if claim_names(&pod).next().is_some() {
+                    due.retain(|claim| !claim.is_deleting() || !uses(&pod, claim));
+                }
+            };
+            client.visit(Some(&key.name), keep_unused).await?;
         }
         // A claim that cannot be written does not hold up the others.
         futures::stream::iter(due)
