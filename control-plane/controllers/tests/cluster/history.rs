@@ -3,6 +3,7 @@
 mod mistakes;
 mod model;
 mod permissions;
+mod provisioner;
 mod random;
 mod volumes;
 

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use api_machinery::ObjectExt;
+use history::api::Query;
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use super::volumes::stateful_set;
+use super::provisioner::Provisioner;
+use super::volumes::{claim, stateful_set};
 use super::{MASTERS, create_namespace, from_now, from_now_by, label, owned_by, says, seeded, undo, writes};
 use crate::fixture::{Api, Cluster, until};
 
@@ -149,6 +151,55 @@ async fn undo_reverts_random_scale_downs_and_deletions_of_stateful_sets_and_rest
         for set in labelled {
             assert_eq!(api.get(&set).await?.label(round), Some("seen"));
         }
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+/// Each round has a claim that is deleted with its disk, one that is rescued, and random others. A StatefulSet is scaled up or down.
+#[tokio::test]
+async fn undo_of_random_changes_to_claims_and_volumes_never_makes_the_provisioner_delete_a_disk() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let mut random = seeded()?;
+    for (round, replicas) in [("up", 4), ("down", 2)] {
+        let api = &create_namespace(&cluster.api(), round).await?;
+        let intern = api.as_user("intern", MASTERS);
+        let mut provisioner = Provisioner::new(api).await?;
+        api.create("statefulsets", stateful_set("db", "Delete")).await?;
+        await_replicas(api, "db", 3).await;
+        let mut claims = Vec::new();
+        for number in 0..6 {
+            let mut claim = claim(&[]);
+            claim["metadata"]["name"] = format!("data{number}").into();
+            claims.push(api.create("persistentvolumeclaims", claim).await?);
+        }
+        provisioner.provision().await?;
+
+        let period = Query { partial: true, ..from_now_by("intern") };
+        for (number, claim) in claims.iter().enumerate() {
+            let volume = format!("persistentvolumes/pvc-{}", claim.uid());
+            let changes = if number < 2 { number } else { random.random_range(0..4) };
+            for policy in &["Retain", "Delete", "Retain"][..changes] {
+                intern.merge(&volume, json!({"spec": {"persistentVolumeReclaimPolicy": policy}})).await?;
+            }
+            if number < 2 || random.random_bool(0.6) {
+                intern.remove(&format!("persistentvolumeclaims/{}", claim.name())).await?;
+            }
+        }
+        intern.merge("statefulsets/db/scale", json!({"spec": {"replicas": replicas}})).await?;
+        await_replicas(api, "db", replicas).await;
+        provisioner.provision().await?;
+        provisioner.reclaim().await?;
+        let disks = provisioner.disks.clone();
+        assert!(!disks.contains(&format!("pvc-{}", claims[0].uid())), "the provisioner deletes nothing");
+
+        let plan = undo(&api.in_namespace(""), &period).await.context(round)?;
+        await_replicas(api, "db", replicas.max(3)).await;
+        provisioner.provision().await?;
+        provisioner.reclaim().await?;
+        assert!(disks.is_subset(&provisioner.disks), "{round}: {plan:?}");
+        let rescued = api.get("persistentvolumeclaims/data1").await?;
+        assert!(disks.contains(rescued.text(&["spec", "volumeName"])), "{round}: {plan:?}");
     }
     cluster.stop().await;
     Ok(())

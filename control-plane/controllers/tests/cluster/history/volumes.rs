@@ -13,7 +13,7 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const CLAIM: &str = "persistentvolumeclaims/data";
 const IN_USE: &[&str] = &["example.com/in-use"];
 
-fn claim(finalizers: &[&str]) -> Value {
+pub fn claim(finalizers: &[&str]) -> Value {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1Gi"}}});
     json!({"metadata": {"name": "data", "finalizers": finalizers}, "spec": spec})
 }
