@@ -5,6 +5,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/secure_serving.go`.
 
+mod outage;
 mod renewal;
 mod stalled;
 
@@ -22,7 +23,7 @@ use hyper_util::server::conn::auto;
 use net_util::cork;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -74,6 +75,8 @@ pub(crate) async fn serve(
     let acceptor = tls.map(TlsAcceptor::from);
     let limit = component.map_or_else(connections_limit, |_| ComponentPort::CONNECTIONS_LIMIT);
     let slots = Arc::new(Semaphore::new(limit));
+    let outage = Arc::new(Notify::new());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(outage::announce(core.health.clone(), outage.clone())));
     let mut warned: Option<Instant> = None;
     loop {
         let slot = tokio::select! {
@@ -97,7 +100,8 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let caller = Caller { peer: None, remote, lasting: ConnectionGuard::new(slot), component };
+        let caller =
+            Caller { peer: None, remote, lasting: ConnectionGuard::new(slot), component, outage: outage.clone() };
         let (acceptor, core, stop) = (acceptor.clone(), core.clone(), stop.clone());
         tasks.spawn(connection(stream, caller, acceptor, core, stop));
     }
@@ -152,6 +156,8 @@ struct Caller {
     lasting: ConnectionGuard,
     /// The scheduler's or controller manager's port if the connection arrived on one of them, or `None` for the API server's port.
     component: Option<ComponentPort>,
+    /// Tells that the peer should connect to another master.
+    outage: Arc<Notify>,
 }
 
 async fn http<S>(stream: S, caller: Caller, core: Arc<Core>, stop: CancellationToken)
@@ -162,6 +168,7 @@ where
     let ending = async move {
         tokio::select! { () = stop.cancelled() => {}, () = renewal::wait(renewed) => {} }
     };
+    let outage = caller.outage.clone();
     let service = service_fn(move |request| {
         // Boxed: it has kilobytes, and is moved several times on the way into its task.
         Box::pin(respond(core.clone(), caller.clone(), request)).map(Ok::<_, Infallible>)
@@ -191,6 +198,10 @@ where
         () = ending => {
             connection.as_mut().graceful_shutdown();
             connection.await
+        }
+        () = outage.notified() => {
+            connection.as_mut().graceful_shutdown();
+            tokio::time::timeout(outage::DRAIN, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = outcome {

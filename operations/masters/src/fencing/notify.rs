@@ -71,7 +71,12 @@ impl Notifier {
         let found = self.store.range_serializable(&RangeRequest {
             range: KeyRange::single(Bytes::from_static(record::KEY)),
             ..RangeRequest::default()
-        })?;
+        });
+        let found = match found {
+            // The member has stalled, which other checks report.
+            Err(raft_store::Error::NoLeader) => return Ok(None),
+            found => found?,
+        };
         let record = found.kvs.first();
         let record = record.and_then(|kv| serde_json::from_slice::<Record>(&kv.value).ok());
         Ok(record.filter(|record| record.cluster == self.store.status().cluster_id))
