@@ -123,7 +123,7 @@ impl Leader {
                 let options = options.clone();
                 controllers::run_all(backend.clone(), informers, options, fence.clone(), stop).boxed()
             }),
-            self.task("master-endpoints", term, || { endpoints::keep(itself.clone(), self.living.clone()).boxed() }),
+            self.task("master-endpoints", term, || endpoints::keep(itself.clone(), self.living.clone()).boxed()),
             self.task("api-service-availability", term, || {
                 let availability = self.availability.clone();
                 availability.keep(backend.clone(), itself.clone()).map(Ok).boxed()
