@@ -118,6 +118,12 @@ static NOTES: &[Note] = &[
         text: "the node archive has a containerd with security fixes, so unpack it over the old one",
         affects: Affects::Machines("node-archive"),
     },
+    Note {
+        since: V0_6,
+        stops: true,
+        text: "a new pod can have at most 10,000 environment variables, so these could not be replaced",
+        affects: Affects::Objects(&["/api/v1/pods"], objects::has_too_many_variables),
+    },
 ];
 
 /// One object, or one fact about a machine, that a note affects.

@@ -161,6 +161,12 @@ pub fn releases_into_another_namespace(chart: &Value) -> bool {
     !["", chart.namespace()].contains(&chart.text(&["spec", "targetNamespace"]))
 }
 
+pub fn has_too_many_variables(pod: &Value) -> bool {
+    let containers = ["containers", "initContainers"].into_iter().flat_map(|list| pod.list(&["spec", list]));
+    containers.map(|container| container.list(&["env"]).len() + container.list(&["envFrom"]).len()).sum::<usize>()
+        > 10_000
+}
+
 pub fn limits_roles(quota: &Value) -> bool {
     let names = ["count/roles.rbac.authorization.k8s.io", "count/rolebindings.rbac.authorization.k8s.io"];
     names.into_iter().any(|name| quota["spec"]["hard"][name].is_string())
