@@ -313,7 +313,7 @@ async fn start_flow_control(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &
 
 fn keep_bootstrap_objects(core: Arc<Core>, tasks: &TaskTracker) {
     let check = core.health.check("system-objects", TASK_FIX);
-    tasks.spawn(check.keep_running(core.stop.clone(), move || bootstrap::keep(core.clone())));
+    tasks.spawn(check.clone().keep_running(core.stop.clone(), move || bootstrap::keep(core.clone(), check.clone())));
 }
 
 /// Starts the background tasks for the store's compaction and for the API server's readiness probe.
@@ -407,7 +407,7 @@ impl StartError {
             Self::Store(error) | Self::Encryption(EncryptionError::Store(error)) => {
                 matches!(error, StoreError::Unavailable(_) | StoreError::Unknown(_))
             }
-            Self::Bootstrap(status) => matches!(status.code, 503 | 504),
+            Self::Bootstrap(status) => bootstrap::is_transient(status),
             _ => false,
         }
     }

@@ -4,52 +4,68 @@
 //! Upstream: `pkg/controlplane/controller/systemnamespaces`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::{Backend, Call, ObjectKey, User, Verb, wait_until_missing};
 use api_machinery::{ObjectExt, Status};
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use futures::future::{join_all, select_all};
+use health::Check;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::handlers::{Core, allocation};
 
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
+const RETRY: Duration = Duration::from_secs(1);
+const FIX: &str = "remove the cause, such as another Service that has this address; the write is retried";
 
 /// Creates the bootstrap objects that are missing.
 ///
 /// # Errors
 ///
-/// Returns the error of the first rejected write.
+/// Fails if the store is unavailable, or if a namespace or this server's endpoints are rejected.
 pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
     let backend = crate::loopback::Loopback::for_bootstrap(core.clone());
-    // Together, so that the store can flush them together; namespaces first, because the others live in them.
+    // Namespaces first, because the others live in them.
     let (namespaces, others): (Vec<_>, Vec<_>) =
         objects(core).into_iter().partition(|(_, object)| object.kind() == "Namespace");
-    for wave in [namespaces, others] {
-        try_join_all(wave.iter().map(|(path, object)| ensure(&backend, path, object))).await?;
+    ensure_all(&backend, &namespaces).await?;
+    // A rejection is left to `keep`, because its cause can be removed only through the API.
+    if let Err(status) = ensure_all(&backend, &others).await
+        && is_transient(&status)
+    {
+        return Err(status);
     }
-    let endpoints = own_endpoints(core);
-    try_join_all(endpoints.iter().map(|(path, object)| ensure(&backend, path, object))).await?;
-    Ok(())
+    ensure_all(&backend, &own_endpoints(core)).await
 }
 
-/// Creates deleted bootstrap objects again. For example, `kubectl delete all --all` deletes the `kubernetes` Service. Never returns.
-pub(crate) async fn keep(core: Arc<Core>) {
+/// Returns whether a request has failed only because the store is unavailable.
+pub(crate) fn is_transient(status: &Status) -> bool {
+    matches!(status.code, 503 | 504)
+}
+
+/// Creates deleted bootstrap objects again, and fails `check` while one is rejected. For example, `kubectl delete all --all` deletes the
+/// `kubernetes` Service. Never returns.
+pub(crate) async fn keep(core: Arc<Core>, check: Check) {
     let objects = objects(&core);
     let backend = crate::loopback::Loopback::for_bootstrap(core);
-    join_all(objects.iter().map(|(path, object)| keep_one(&backend, path, object))).await;
+    loop {
+        select_all(objects.iter().map(|(path, object)| Box::pin(until_missing(&backend, path, object)))).await;
+        while let Err(status) = ensure_all(&backend, &objects).await {
+            if !is_transient(&status) {
+                check.fail_with_fix(status, FIX);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        check.pass();
+    }
 }
 
-async fn keep_one(backend: &impl Backend, path: &str, object: &Value) {
+async fn until_missing(backend: &impl Backend, path: &str, object: &Value) {
     let group = object.api_version().split_once('/').map_or("", |(group, _)| group);
     let plural = path.rsplit('/').next().unwrap_or_default();
-    loop {
-        wait_until_missing(backend, group, plural, ObjectKey::new(object.namespace(), object.name())).await;
-        if let Err(status) = ensure(backend, path, object).await {
-            tracing::warn!(%status, plural, name = object.name(), "failed to create a deleted object again; retrying");
-        }
-    }
+    wait_until_missing(backend, group, plural, ObjectKey::new(object.namespace(), object.name())).await;
 }
 
 /// Returns the initial endpoints of the `kubernetes` Service, which point to this API server. Afterwards the leader keeps the endpoints up
@@ -154,14 +170,22 @@ fn objects(core: &Core) -> Vec<(&'static str, Value)> {
     objects
 }
 
+/// Creates the missing `objects` together, so that the store can flush them together. One that is rejected does not hold up the others.
+async fn ensure_all(backend: &impl Backend, objects: &[(&'static str, Value)]) -> Result<(), Status> {
+    join_all(objects.iter().map(|(path, object)| ensure(backend, path, object))).await.into_iter().collect()
+}
+
 async fn ensure(backend: &impl Backend, path: &str, object: &Value) -> Result<(), Status> {
-    if exists(backend, &format!("{path}/{}", object.name())).await? {
+    let object_path = format!("{path}/{}", object.name());
+    if exists(backend, &object_path).await? {
         return Ok(());
     }
-    match write(backend, Verb::Post, path.to_owned(), object).await {
-        Err(status) if !status.is_already_exists() => Err(status),
-        _ => Ok(()),
+    let created = write(backend, Verb::Post, path.to_owned(), object).await;
+    // Another master may have been faster. For the Service, the error then says that its address is taken.
+    if created.is_err() && exists(backend, &object_path).await? {
+        return Ok(());
     }
+    created
 }
 
 async fn write(backend: &impl Backend, verb: Verb, path: String, object: &Value) -> Result<(), Status> {

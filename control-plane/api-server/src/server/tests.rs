@@ -1,7 +1,8 @@
-//! Tests what remote clients get from a server that is busy.
+//! Tests a server's start, and what remote clients get from a server that is busy.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::Verb;
 use api_machinery::Status;
@@ -9,9 +10,10 @@ use auth::UserInfo;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use crate::MemoryStore;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Request, Response};
-use crate::testing::cluster::{Cluster, JSON};
+use crate::testing::cluster::{Cluster, JSON, MERGE};
 
 /// Sends a GET request as a remote client, and leaves the response unread.
 async fn get(cluster: &Cluster, user: &str, path: &str) -> Result<Response, Status> {
@@ -77,4 +79,38 @@ async fn user_with_many_unread_lists_gets_429_until_one_ends() {
     assert_eq!(get(&cluster, "neighbour", MAPS).await.err(), None);
     unread.pop();
     assert_eq!(get(&cluster, "careless", MAPS).await.err(), None);
+}
+
+async fn until_system_objects_pass(cluster: &Cluster, wanted: bool) {
+    let health = &cluster.server.core.health;
+    loop {
+        let problems = health.problems();
+        if problems.iter().all(|problem| problem.check != "system-objects") == wanted {
+            return;
+        }
+        health.changed_from(&problems).await;
+    }
+}
+
+#[tokio::test]
+async fn server_starts_and_reports_that_the_address_of_the_service_kubernetes_is_taken() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let own = format!("{SERVICES}/kubernetes");
+    let store = MemoryStore::default();
+    let first = Cluster::start_over(store.clone()).await;
+    let without_address = json!({"spec": {"type": "ExternalName", "externalName": "example.com"}});
+    first.ask(Verb::Patch, &own, MERGE, &without_address).await.expect("patched");
+    // A read waits for the caches, in which the address must be free.
+    first.get(&own).await;
+    let spec = json!({"clusterIP": "10.43.0.1", "ports": [{"port": 80}]});
+    first.post(SERVICES, &json!({"metadata": {"name": "other"}, "spec": spec})).await;
+    first.ask(Verb::Delete, &own, JSON, &Value::Null).await.expect("deleted");
+
+    let second = Cluster::start_over(store).await;
+    until_system_objects_pass(&second, false).await;
+    second.ask(Verb::Delete, &format!("{SERVICES}/other"), JSON, &Value::Null).await.expect("deleted");
+    while second.ask(Verb::Get, &own, JSON, &Value::Null).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    until_system_objects_pass(&second, true).await;
 }
