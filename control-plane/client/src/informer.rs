@@ -184,7 +184,13 @@ impl<K: Kind> Informer<K> {
         self.store().has_namespace(namespace)
     }
 
+    /// Returns all objects.
+    ///
+    /// # Panics
+    ///
+    /// Panics for a kind that is parsed on demand. Use [`Self::iter`] for those.
     pub fn list(&self) -> Vec<Arc<K>> {
+        assert!(!PARSED_ON_DEMAND.contains(&K::KIND), "this would parse every {} at once", K::KIND);
         let entries = self.store().all();
         self.objects(&entries)
     }

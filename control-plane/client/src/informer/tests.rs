@@ -61,7 +61,8 @@ fn informer_keeps_few_pods_parsed_and_selects_pod_summaries_by_label_without_par
     let visited = Vec::from_iter(pods.iter().map(|pod| Arc::downgrade(&pod)));
     assert_eq!(visited.len(), 50);
     assert!(visited.iter().filter(|pod| pod.strong_count() > 0).count() <= 20);
-    let (first, second) = (pods.list(), pods.list());
+    let first = pods.list_namespace("ns");
+    let second = pods.list_namespace("ns");
     assert!(first.iter().zip(&second).all(|(a, b)| Arc::ptr_eq(a, b)), "a large read is parsed once");
 }
 
@@ -106,4 +107,10 @@ fn an_undecodable_object_fails_the_health_check_until_it_is_fixed_or_deleted() {
     pods.apply(broken.into());
     pods.apply(pod(1, 1));
     assert_eq!(health.problems(), []);
+}
+
+#[test]
+#[should_panic(expected = "would parse every Pod")]
+fn kind_that_is_parsed_on_demand_cannot_be_listed_whole() {
+    drop(informer().list());
 }

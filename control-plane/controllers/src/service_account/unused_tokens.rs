@@ -51,7 +51,7 @@ impl Controller for UnusedTokens {
         let now = self.context.now();
         let mut outcome = Ok(());
         if self.has_tracked_long_enough(now).await? {
-            for secret in self.secrets.list() {
+            for secret in self.secrets.iter() {
                 if self.is_generated(&secret) && !self.is_mentioned(&secret) {
                     // A Secret that cannot be written does not keep the others valid.
                     outcome = outcome.and(self.retire(&secret, now).await);

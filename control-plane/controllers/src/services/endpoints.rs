@@ -55,7 +55,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 /// was no leader.
 async fn enqueue_leftovers(endpoints: Informer<Endpoints>, queue: Queue) -> Result<(), Infallible> {
     endpoints.wait_synced().await;
-    for one in endpoints.list() {
+    for one in endpoints.iter() {
         if one.labels().get(MANAGED_BY).is_some_and(|by| by == CONTROLLER) {
             queue.add(ObjectKey::of(one.as_ref()));
         }
