@@ -2,6 +2,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
@@ -37,7 +38,8 @@ unsafe impl GlobalAlloc for BySize {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if is_for_glibc(layout.size()) {
-            unsafe { System.dealloc(block, layout) }
+            unsafe { System.dealloc(block, layout) };
+            trim_if_growing(layout.size());
         } else {
             unsafe { MiMalloc.dealloc(block, layout) }
         }
@@ -60,6 +62,32 @@ unsafe impl GlobalAlloc for BySize {
     }
 }
 
+/// The bytes that are freed between two looks at the resident memory, and the growth of that memory at which it is trimmed.
+const GROWTH_STEP: usize = 32 << 20;
+
+/// Returns glibc's freed memory to the system at once if the process grows while it frees. glibc reuses a block only in the arena that it
+/// came from, so a thread that replaces all objects of a cache would otherwise double their memory.
+fn trim_if_growing(freed: usize) {
+    static FREED: AtomicUsize = AtomicUsize::new(0);
+    /// The least resident memory that was seen since the last such trim.
+    static LEAST_RESIDENT: AtomicUsize = AtomicUsize::new(0);
+    if FREED.fetch_add(freed, Ordering::Relaxed) % GROWTH_STEP + freed < GROWTH_STEP {
+        return;
+    }
+    let resident = resident_bytes();
+    if resident > LEAST_RESIDENT.fetch_min(resident, Ordering::Relaxed) + GROWTH_STEP {
+        trim_glibc();
+        LEAST_RESIDENT.store(resident_bytes(), Ordering::Relaxed);
+    }
+}
+
+/// Returns the process's anonymous resident memory, or 0 if that is not known. It allocates only blocks below [`GLIBC_SIZES`].
+fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kibibytes = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1);
+    kibibytes.and_then(|number| number.parse::<usize>().ok()).unwrap_or(0) << 10
+}
+
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Starts a thread that periodically returns freed memory to the system. mimalloc and glibc release pages only while they are being called,
@@ -71,23 +99,31 @@ pub fn trim_periodically() {
     let _ = thread.spawn(|| {
         loop {
             std::thread::sleep(TRIM_INTERVAL);
-            trim();
+            trim_mimalloc();
+            trim_glibc();
         }
     });
 }
 
-#[expect(unsafe_code, reason = "neither allocator has a safe binding for it")]
-fn trim() {
-    // SAFETY: the signatures are those of `mimalloc.h` and `malloc.h`. Any thread may call them at any time.
+#[expect(unsafe_code, reason = "mimalloc has no safe binding for it")]
+fn trim_mimalloc() {
+    // SAFETY: the signatures are those of `mimalloc.h`. Any thread may call them at any time.
     unsafe extern "C" {
         safe fn mi_thread_init();
         safe fn mi_collect(force: bool);
-        #[cfg(target_env = "gnu")]
-        safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
     }
     // A thread that has never allocated would collect nothing.
     mi_thread_init();
     mi_collect(true);
+}
+
+#[expect(unsafe_code, reason = "glibc has no safe binding for it")]
+fn trim_glibc() {
+    // SAFETY: the signature is that of `malloc.h`. Any thread may call it at any time.
+    unsafe extern "C" {
+        #[cfg(target_env = "gnu")]
+        safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+    }
     #[cfg(target_env = "gnu")]
     malloc_trim(0);
 }
@@ -95,6 +131,18 @@ fn trim() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocks_that_another_thread_replaces_are_not_resident_twice() {
+        const BLOCK: usize = 64 << 10;
+        let mut blocks = vec![vec![1_u8; BLOCK]; 12 * GROWTH_STEP / BLOCK];
+        let before = resident_bytes();
+        // The blocks that stay keep glibc from releasing its heaps by itself.
+        let replace =
+            || blocks.chunks_mut(64).flat_map(|chunk| &mut chunk[1..]).for_each(|block| *block = vec![2; BLOCK]);
+        std::thread::scope(|scope| drop(scope.spawn(replace)));
+        assert!(resident_bytes() < before + 6 * GROWTH_STEP, "{before} bytes have grown to {}", resident_bytes());
+    }
 
     #[test]
     fn reallocating_a_block_across_the_size_boundary_of_the_two_allocators_keeps_its_content() {
