@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use file_util::text_file;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
+use machine::health_socket;
 use machine::service::Service;
 use node::EnrollError;
 
@@ -32,6 +33,12 @@ pub async fn is_of_other_cluster(role: &Role) -> bool {
         Some(url) => lacks_every_ca(url.trim_end_matches('/'), &role.data_dir.join(ca)).await,
         None => false,
     }
+}
+
+/// Returns whether the witness in `data_dir` runs, and reports that it has a quorum.
+pub async fn witness_has_quorum(data_dir: &Path) -> bool {
+    let problems = health_socket::ask(data_dir).await.and_then(|report| report.master);
+    problems.is_some_and(|all| all.iter().all(|problem| problem.check != masters::witness::QUORUM))
 }
 
 /// Returns whether the file `trusted` has CAs, and the master at `url` responds that it has none of them.

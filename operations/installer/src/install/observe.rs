@@ -99,7 +99,7 @@ pub async fn outcome(role: &Role) -> Result<String> {
     );
     let sentence = match service {
         Service::SERVER => master(role).await?,
-        Service::WITNESS => "This witness has joined; `xebec status` on a master shows it.".to_owned(),
+        Service::WITNESS => witness(role).await?,
         _ => agent(role).await?,
     };
     for problem in lasting_problems(&ClusterAccess::at(&role.data_dir)).await {
@@ -123,6 +123,26 @@ async fn agent(role: &Role) -> Result<String> {
     });
     found.await.with_context(|| format!("this node is not in the cluster at {url} (`xebec status` shows why)"))?;
     Ok("This node has joined; `kubectl get nodes` shows it.".to_owned())
+}
+
+/// A witness does not know the cluster's CA, so only its quorum shows that its cluster still exists and counts it as a member.
+async fn witness(role: &Role) -> Result<String> {
+    let has_quorum = poll::until(HEALTH_TIMEOUT, async || {
+        ensure!(membership::witness_has_quorum(&role.data_dir).await);
+        Ok(())
+    });
+    if has_quorum.await.is_ok() {
+        return Ok("This witness has joined; `xebec status` on a master shows it.".to_owned());
+    }
+    if let Some(url) = role.master.as_deref()
+        && check::master_responds(url).await
+    {
+        bail!(
+            "this witness has no quorum, although {url} responds. If that cluster is new, or was restored or reset, {}",
+            masters::witness::JOIN_AGAIN
+        );
+    }
+    Ok("This witness runs, but has no quorum; `xebec status` shows whether it reaches the masters.".to_owned())
 }
 
 async fn master(role: &Role) -> Result<String> {

@@ -6,7 +6,6 @@ use admin::cluster::ClusterAccess;
 use admin::errors::describe;
 use admin::poll::until;
 use anyhow::{Context, Error, Result, ensure};
-use machine::health_socket;
 use machine::service::Service;
 use masters::version;
 
@@ -72,8 +71,7 @@ async fn check(change: &Change<'_>) -> Result<()> {
     let data_dir = service.data_dir()?;
     version::check_saved_kubernetes(&data_dir, &change.to.version)?;
     let serves = if service == Service::WITNESS {
-        let problems = health_socket::ask(&data_dir).await.and_then(|report| report.master);
-        problems.is_some_and(|all| all.iter().all(|problem| problem.check != masters::witness::QUORUM))
+        crate::membership::witness_has_quorum(&data_dir).await
     } else if service == Service::SERVER {
         let access = ClusterAccess::at(&data_dir);
         until(Duration::ZERO, async || admin::status::api(&access.client().await?).await).await.is_ok()

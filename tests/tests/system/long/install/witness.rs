@@ -8,16 +8,19 @@ use super::WAIT_TIMEOUT;
 
 const PAGE: &str = "docs/ha.md";
 
+fn boot(network: &Network, last: u8, name: &str) -> Result<FreshMachine> {
+    let machine = FreshMachine::boot(network.host(last)?, name)?;
+    machine.give(&binary()?)?;
+    machine.run("mv xebec /usr/local/bin")?;
+    Ok(machine)
+}
+
 #[test]
 fn a_witness_is_installed_upgraded_and_removed() -> Result<()> {
     let network = Network::new()?;
-    let boot = |last, name| {
-        let machine = FreshMachine::boot(network.host(last)?, name)?;
-        machine.give(&binary()?)?;
-        machine.run("mv xebec /usr/local/bin")?;
-        anyhow::Ok(machine)
-    };
-    let (first, second, witness) = (boot(11, "master-1")?, boot(12, "master-2")?, boot(13, "router")?);
+    let first = boot(&network, 11, "master-1")?;
+    let second = boot(&network, 12, "master-2")?;
+    let witness = boot(&network, 13, "router")?;
     let mut reader = Reader { master: first.host.address.to_string(), ..Reader::default() };
     first.run("xebec install server --disable-agent")?;
     reader.token = first.run("xebec token create --role server")?;
@@ -42,4 +45,18 @@ fn a_witness_is_installed_upgraded_and_removed() -> Result<()> {
     reader.lines(&witness, &lines[1..])?;
     witness.run("test ! -e /var/lib/xebec; test ! -e /etc/xebec")?;
     no_witness_command_left_out(&reader.run)
+}
+
+#[test]
+fn installation_fails_for_a_witness_that_a_reset_has_left_out() -> Result<()> {
+    let network = Network::new()?;
+    let master = boot(&network, 11, "master-1")?;
+    let witness = boot(&network, 12, "router")?;
+    master.run("xebec install server --disable-agent")?;
+    let token = master.run("xebec token create --role witness")?;
+    let join = format!("xebec install witness --join https://{}:6443 --token {token}", master.host.address);
+    witness.run(&join)?;
+    master.run("xebec cluster reset")?;
+    eventually("the witness notices", WAIT_TIMEOUT, || witness.fail("xebec status"))?;
+    contains(&witness.fail(&join)?, "replace this witness")
 }
