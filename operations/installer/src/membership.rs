@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use admin::cluster::ClusterAccess;
+use admin::member;
 use anyhow::{Context, Result};
 use file_util::text_file;
 use k8s_openapi::api::core::v1::Node;
@@ -13,7 +15,7 @@ use node::EnrollError;
 
 use crate::Role;
 
-/// The timeout for asking a master for its CAs.
+/// The timeout for asking a master for its CAs or members.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A name that the certificate of every master has, whatever address leads to it.
 const MASTER_NAME: &str = "kubernetes.default.svc";
@@ -29,10 +31,23 @@ pub async fn is_of_other_cluster(role: &Role) -> bool {
         Service::AGENT => AGENT_CA,
         _ => return false,
     };
-    match &role.master {
-        Some(url) => lacks_every_ca(url.trim_end_matches('/'), &role.data_dir.join(ca)).await,
-        None => false,
-    }
+    let Some(url) = &role.master else {
+        return false;
+    };
+    let url = url.trim_end_matches('/');
+    lacks_every_ca(url, &role.data_dir.join(ca)).await || ca != AGENT_CA && lacks_this_master(url, &role.data_dir).await
+}
+
+/// Returns whether the master in `data_dir` serves, and the one at `url` responds that it has no such member. A cluster that was restored
+/// from a snapshot has the CA of the original, so only the members tell the two apart.
+async fn lacks_this_master(url: &str, data_dir: &Path) -> bool {
+    let cluster = ClusterAccess::at(data_dir);
+    let is_missing = async {
+        let own = member::list(&cluster.client().await?).await?.own.id;
+        let theirs = member::list(&cluster.client_of(url).await?).await?;
+        anyhow::Ok(theirs.members.iter().all(|member| member.id != own))
+    };
+    matches!(tokio::time::timeout(TIMEOUT, Box::pin(is_missing)).await, Ok(Ok(true)))
 }
 
 /// Returns whether the witness in `data_dir` runs, and reports that it has a quorum.

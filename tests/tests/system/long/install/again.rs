@@ -99,3 +99,17 @@ fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serv
     ensure!(printed.matches(": healthy").count() == 2, "{printed}");
     Ok(())
 }
+
+#[test]
+fn installation_with_join_fails_on_a_restored_copy_of_that_cluster() -> Result<()> {
+    let network = Network::new()?;
+    let original = boot(&network, 1)?;
+    let copy = boot(&network, 2)?;
+    original.run("xebec install server --disable-agent; xebec snapshot save saved")?;
+    copy.give(&original.home().join("saved"))?;
+    copy.give(&original.path("/var/lib/xebec/server/token"))?;
+    copy.run(r#"xebec cluster restore saved --token "$(cat token)""#)?;
+    let join = format!("xebec install server --disable-agent --join https://{}:6443", original.host.address);
+    contains(&copy.fail(&join)?, "in another cluster")?;
+    contains(&copy.fail("xebec check")?, "xebec cluster rejoin")
+}
