@@ -138,17 +138,21 @@ install_python_client patroni 'patroni[etcd3]==4.1.5' 'psycopg2-binary>=2.9'
 install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
 install_python_client playwright 'playwright>=1.50'
 
-# A fresh root of this distribution, with systemd, SSH, rpm and no compiler: the test of the packages boots it.
-folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/root"
-included=systemd,dbus,openssh-server,iproute2,procps,curl,rpm
-if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$included" ] && [ "$(id -u)" = 0 ]; then
-    echo "==> Making a fresh root"
-    rm -rf --one-file-system "$folder" "$folder.part"
-    unshare --mount mmdebstrap --quiet --variant=minbase --include="$included" \
-        "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
-    echo "$included" >"$folder.part/.installed"
-    mv "$folder.part" "$folder"
-fi
+# make_root NAME PACKAGES: a fresh root of this distribution, with systemd, SSH and no compiler.
+make_root() {
+    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/$1" included=systemd,dbus,openssh-server,iproute2,procps,$2
+    if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$included" ] && [ "$(id -u)" = 0 ]; then
+        echo "==> Making a fresh $1"
+        rm -rf --one-file-system "$folder" "$folder.part"
+        unshare --mount mmdebstrap --quiet --variant=minbase --include="$included" \
+            "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
+        echo "$included" >"$folder.part/.installed"
+        mv "$folder.part" "$folder"
+    fi
+}
+# The test of the packages boots the first, and `chaos operator` the second.
+make_root root curl,rpm
+make_root node-root containerd,runc,containernetworking-plugins,nftables,xfsprogs,ca-certificates
 
 # Traefik, packed as the image that `--ingress-controller traefik` names.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/traefik"

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 all=(long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
-chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
+chaos_parts=(chaos-{store,cluster,distance,nodes,operations,operator})
 only_by_name=(conformance "${chaos_parts[@]}")
 
 run_chaos() { # run_chaos PART FLAG...
@@ -88,6 +88,10 @@ run_part() {
             echo "==> Skipping upgrades and rollbacks: XEBEC_TEST_DATA has no released/$commit/xebec.xz"
         fi
         run_chaos "$1" --level operations "${versions[@]}"
+        ;;
+    chaos-operator)
+        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
+            "$CARGO_TARGET_DIR/quick/chaos" operator --minutes "$CHAOS_MINUTES"
         ;;
     chaos-*) run_chaos "$1" --level "${1#chaos-}" ;;
     esac

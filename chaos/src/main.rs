@@ -7,7 +7,7 @@
 //! `power_loss` records a member's disk operations, builds the disk states that POSIX allows after a power loss, and starts a member on
 //! each. `file_sweep` removes, truncates, reverts and damages each file of a data directory in turn. `failover` and `rollout` measure the
 //! disruption when the leader is killed. `upgrade` upgrades and rolls back under load, and `operations` follows the manual's procedures.
-//! The benchmarks are in the crate `bench`.
+//! `operator` runs the commands in wrong orders and on damaged machines. The benchmarks are in the crate `bench`.
 
 mod addresses;
 mod baseline;
@@ -21,6 +21,7 @@ mod kube;
 mod load;
 mod observe;
 mod operations;
+mod operator;
 mod planted;
 mod power_loss;
 mod recovery;
@@ -55,6 +56,8 @@ enum Command {
     Failover(failover::FailoverArgs),
     /// Kill the leading master in the middle of a rolling update on real nodes, under requests that must all be answered.
     Rollout(rollout::RolloutArgs),
+    /// Run Xebec's commands as a careless operator does; fails if one reports a false success, or causes a loss that it does not name.
+    Operator(operator::OperatorArgs),
     /// Record a store's disk writes, simulate power losses, and start a store on each resulting disk; fails if acknowledged data is
     /// missing.
     PowerLoss(power_loss::PowerLossArgs),
@@ -70,7 +73,7 @@ async fn main() -> anyhow::Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let command = Cli::parse().command;
     match &command {
-        Command::Rollout(_) => sandbox::enter()?,
+        Command::Rollout(_) | Command::Operator(_) => sandbox::enter()?,
         Command::Run(args) if args.agents() > 0 => sandbox::enter()?,
         _ => {}
     }
@@ -83,6 +86,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Planted(args) => tokio::task::spawn_blocking(move || planted::run(&args)).await?,
         Command::Failover(args) => tokio::task::spawn_blocking(move || failover::run(&args)).await?,
         Command::Rollout(args) => tokio::task::spawn_blocking(move || rollout::run(&args)).await?,
+        Command::Operator(args) => tokio::task::spawn_blocking(move || operator::run(&args)).await?,
         Command::PowerLoss(args) => tokio::task::spawn_blocking(move || power_loss::run(&args)).await?,
         Command::FileSweep(args) => tokio::task::spawn_blocking(move || file_sweep::run(&args)).await?,
         Command::SlowDisk(args) => tokio::task::spawn_blocking(|| slow_disk::run(args)).await?,

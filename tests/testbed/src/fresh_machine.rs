@@ -17,12 +17,20 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// The duration above which a command is reported as slow in the test's output.
 const SLOW: Duration = Duration::from_secs(3);
 
-/// A script that creates a machine's disk from a copy of the root file system `$2`, with the host name `$3`. The disk is one image file,
-/// because deleting the files of a root can take half a minute.
+/// A script that creates a machine's disk from a copy of the root file system `$2`. The disk is one image file, because deleting the files
+/// of a root can take half a minute.
 const CREATE_DISK: &str = r#"
 truncate --size=16G "$1/disk"; mkfs.ext4 -q -d "$2" "$1/disk"; mkdir "$1/root"; mount -o loop "$1/disk" "$1/root"
-cd "$1/root/etc"; echo "$3" >hostname; : >machine-id; : >resolv.conf
 "#;
+/// A script like [`CREATE_DISK`] that does not copy `/usr`, but mounts an overlay of it and of the folder `$3`.
+const CREATE_THIN_DISK: &str = r#"
+truncate --size=16G "$1/disk"; mkfs.ext4 -q -O ^has_journal "$1/disk"; mkdir "$1/root"
+mount -o loop,discard,nobarrier,noinit_itable "$1/disk" "$1/root"; cd "$1/root"
+find "$2" -mindepth 1 -maxdepth 1 ! -name usr -exec cp -a -t . {} +; mkdir usr .upper .work
+mount -t overlay -o "lowerdir=$3:$2/usr,upperdir=.upper,workdir=.work" overlay usr
+"#;
+/// A script that gives a new disk the host name `$2`.
+const SET_NAME: &str = r#"cd "$1/root/etc"; echo "$2" >hostname; : >machine-id; : >resolv.conf"#;
 /// A script that removes the cgroups and the loop devices of a machine whose processes have ended.
 const RELEASE: &str = r#"
 find /sys/fs/cgroup -depth -type d -path "*/${1##*/}*" -delete
@@ -56,8 +64,21 @@ impl FreshMachine {
 
     /// Boots a copy of this root file system.
     pub fn boot_from(root: &Path, host: Host, name: &str) -> Result<Self> {
+        Self::create(CREATE_DISK, &[root], host, name)
+    }
+
+    /// Boots a Debian that has the packages that a node needs, and the files of the folder `usr` below `/usr`. Such machines share their
+    /// programs until they change them, so they are quick to make.
+    pub fn boot_with_runtime(usr: &Path, host: Host, name: &str) -> Result<Self> {
+        let root = cache().context("no home")?.join("node-root");
+        ensure!(root.is_dir(), "{} is missing: run scripts/setup-tests.sh", root.display());
+        Self::create(CREATE_THIN_DISK, &[&root, usr], host, name)
+    }
+
+    fn create(script: &str, sources: &[&Path], host: Host, name: &str) -> Result<Self> {
         let mut machine = Self { init: String::new(), holder: None, directory: tempfile::tempdir()?, host };
-        output(machine.outside(CREATE_DISK).arg(root).arg(name))?;
+        output(machine.outside(script).args(sources))?;
+        output(machine.outside(SET_NAME).arg(name))?;
         machine.power_on()?;
         Ok(machine)
     }
@@ -116,21 +137,26 @@ impl FreshMachine {
         let key = "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub";
         let key = self.run(key)?;
         for machine in machines {
-            machine.run(&format!("mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"))?;
+            machine.run(&format!("mkdir -p .ssh; echo '{key}' >>.ssh/authorized_keys"))?;
             let address = machine.host.address;
-            self.run(&format!("ssh-keyscan {address} >>.ssh/known_hosts"))?;
+            self.run(&format!("ssh-keyscan -t ed25519 {address} >>.ssh/known_hosts"))?;
         }
         Ok(())
     }
 
-    fn shell(&self, script: &str) -> Result<Output> {
+    /// Returns a command that runs a script as root.
+    pub fn command(&self, script: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--all", "--target", &self.init, "sh", "-euc"]);
         command.arg(format!("cd\n{script}"));
         let path = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-        let environment = [("HOME", "/root"), ("PATH", path)];
+        command.env_clear().envs([("HOME", "/root"), ("PATH", path)]);
+        command
+    }
+
+    fn shell(&self, script: &str) -> Result<Output> {
         let begun = Instant::now();
-        let printed = run(command.env_clear().envs(environment), "");
+        let printed = run(&mut self.command(script), "");
         if begun.elapsed() > SLOW {
             println!("{:.0?} for {script:?}", begun.elapsed());
         }

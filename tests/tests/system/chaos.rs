@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{binary, built, contains};
+use tests::{binary, built, contains, output};
 
 /// Runs `chaos COMMAND FLAGS`, and returns its output.
 pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
@@ -123,4 +123,21 @@ fn operational_procedures_in_the_manual_change_only_what_the_manual_says_they_ch
     let procedures = "--procedures=snapshot,replace-master,test-backup,restore";
     let flags = ["--level=operations", "--nodes=1", "--seed=1", procedures];
     contains(&run_chaos("run", &flags)?, "4 procedures kept the hashes equal")
+}
+
+/// Runs the first steps of a seed of `chaos operator`. Its rules allow a command to fail, so this names the steps that must succeed.
+fn operator(seed: &str, steps: &str, successes: &[&str]) -> Result<()> {
+    let flags = ["operator", "--timeout-seconds=240", "--seed", seed, "--steps", steps];
+    let printed = output(Command::new(built("chaos")?).args(flags))?;
+    successes.iter().try_for_each(|step| contains(&printed, &format!("{step}: Success")))
+}
+
+#[test]
+fn operator_undoes_a_deletion_applies_an_edit_and_rolls_back_a_build_that_does_not_start() -> Result<()> {
+    operator("184", "11", &["Mistake(Rescue)", "Undo { partial: false }", "Install(Config)", "RollBack"])
+}
+
+#[test]
+fn operator_purges_a_master_and_restores_a_damaged_one_without_its_revoked_credentials() -> Result<()> {
+    operator("103", "13", &["Purge", "Revoke(Certificate)", "Revoke(JoinToken)", "Restore { of: 0 }"])
 }
