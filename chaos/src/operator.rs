@@ -1,7 +1,7 @@
 //! `chaos operator`: a model of an operator, who runs Xebec's commands in wrong orders, twice, and on machines that are damaged or down.
 //!
 //! `plan` draws the steps from a seed, and `advice` adds those that a failure recommends. `site` performs each on machines with systemd,
-//! and `observe` then reads their `state`. `rules` judges the step by the states before and after it, and by the `memory` of earlier steps.
+//! and `observe` then reads their `state`. `rules` checks the step by the states before and after it, and by the `memory` of earlier steps.
 //! Only `site` and `observe` do I/O.
 
 mod advice;

@@ -12,7 +12,7 @@ use super::site::Site;
 use super::state::{Machine, Node, View};
 use crate::cluster::Api;
 
-/// Only a whole view times out, so that a slow response is never taken for a refusal.
+/// Only a whole view times out, so that a slow response is never taken for a rejection.
 const CALL_TIMEOUT: Duration = Duration::MAX;
 
 pub fn all(site: &Site) -> Result<Vec<Machine>> {
