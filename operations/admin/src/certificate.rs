@@ -105,9 +105,9 @@ pub async fn change(cluster: &ClusterAccess, client: &Client, what: &str, step: 
         Step::Finish { .. } => "finish",
         Step::Revert => "revert",
     };
-    if step == (Step::Finish { force: false }) {
+    if let Step::Finish { force } = step {
         let own = ask(client).await?;
-        let said = all(cluster, client).await?;
+        let said = if force { Vec::new() } else { all(cluster, client).await? };
         let behind = said.iter().filter(|(_, said)| said.as_ref() != Some(&own));
         let behind: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
         if !behind.is_empty() {

@@ -39,8 +39,9 @@ fn nodes_switch_to_the_new_ca_during_a_ca_rotation() -> Result<()> {
     eventually("the node has certificates of both CAs", WAIT_TIMEOUT, || follows(&master, &follower))?;
     works(&kubectl, "between")?;
     contains(&xebec(&master.kubeconfig(), &["certificate", "status"])?, "node worker-2")?;
+    // --force only skips the check of the masters.
     let mut finish = Command::new(binary()?);
-    finish.args(["certificate", "rotate-ca", "--finish", "--kubeconfig"]).arg(master.kubeconfig());
+    finish.args(["certificate", "rotate-ca", "--finish", "--force", "--kubeconfig"]).arg(master.kubeconfig());
     let finished = run(&mut finish, "")?;
     contains(&finished.stderr, "to join again: worker-2")?;
     finished.ok()?;
