@@ -84,6 +84,7 @@ pub async fn run(args: Options) -> Result<()> {
 async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> Result<()> {
     let changes = plan(args, cluster, remotes).await.context(UNCHANGED)?;
     if changes.is_empty() {
+        reinstall_previous(args, remotes).await?;
         println!("Every machine runs that version already.");
         return Ok(());
     }
@@ -106,7 +107,18 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
             bail!("stopped after {done} of {} machines: {failure}\n{advice}", changes.len());
         }
     }
+    reinstall_previous(args, remotes).await?;
     println!("Done.");
+    Ok(())
+}
+
+/// Ends a rollback on the machines that needed no restart, where the new version may be installed without having started yet.
+async fn reinstall_previous(args: &Options, remotes: &[Remote<'_>]) -> Result<()> {
+    if args.rollback && !args.dry_run {
+        for remote in remotes {
+            remote.run(&["reinstall"]).await?;
+        }
+    }
     Ok(())
 }
 
@@ -156,8 +168,11 @@ async fn check_one_version(remote: Remote<'_>, files: &[PathBuf]) -> Result<()> 
     }
     let mut versions = BTreeMap::new();
     for file in files {
-        if let Ok(build) = remote.stage(Some(file)).await {
-            versions.insert(build.version, file);
+        match remote.stage(Some(file)).await {
+            Ok(build) => {
+                versions.insert(build.version, file);
+            }
+            Err(error) => eprintln!("note: {} is damaged or for other machines: {}", file.display(), describe(&error)),
         }
     }
     let found = Vec::from_iter(versions.iter().map(|(version, file)| format!("{} is {version}", file.display())));
@@ -172,6 +187,7 @@ async fn prepare<'a>(remote: Remote<'a>, args: &Options) -> Result<(Change<'a>, 
     let found = if status.is_running() { ServiceState::Running } else { ServiceState::Stopped };
     ensure!(status.is_running() || args.rollback, "{name}: its service is not running ({})", status.state);
     let to = stage(remote, &args.files).await?;
+    remote.run(&["check-flags"]).await.with_context(|| format!("Xebec {} rejects a machine's flags", to.version))?;
     let from = match status.build {
         Some(from) => from,
         // The binary cannot run, so it has not changed the data either.

@@ -13,7 +13,7 @@ use masters::version;
 use super::change::Change;
 use super::health::Machine;
 use super::remote::Remote;
-use super::{Options, UNCHANGED, prepare};
+use super::{Options, UNCHANGED, prepare, reinstall_previous};
 
 /// Rolls back this machine's service. `why` is the error that has prevented a rollback of the cluster. It is returned instead if the
 /// command may be meant for other machines than this one.
@@ -45,6 +45,7 @@ async fn switch(remote: Remote<'_>, args: &Options) -> Result<()> {
     let name = &machine.name;
     let (change, _) = prepare(remote, args).await.context(UNCHANGED)?;
     if change.was_working() && change.from == change.to {
+        reinstall_previous(args, &[remote]).await?;
         println!("{name} runs that version already.");
         return Ok(());
     }

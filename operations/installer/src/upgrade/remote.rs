@@ -143,15 +143,15 @@ impl Remote<'_> {
     /// Prepares the version to install on the remote machine: copies `file` to it, or selects the previously installed version if `file` is
     /// `None`. Checks that the binary runs, and returns its build information.
     pub async fn stage(self, file: Option<&Path>) -> Result<Build> {
-        let (kind, input) = match file {
-            None => ("previous", Stdio::null()),
+        let child = match file {
+            None => self.spawn(&["stage-previous"], Stdio::null())?,
             Some(file) => {
                 let kind =
                     ["deb", "rpm", "gz"].into_iter().find(|kind| file.extension().is_some_and(|has| has == *kind));
-                (kind.unwrap_or("binary"), File::open(file)?.into())
+                self.spawn(&["stage", kind.unwrap_or("binary")], File::open(file)?.into())?
             }
         };
-        let said = self.finish(self.spawn(&["stage", kind], input)?).await?;
+        let said = self.finish(child).await?;
         Build::parse(said.lines().last().unwrap_or_default())
     }
 }
@@ -279,15 +279,49 @@ mod tests {
         }
     }
 
+    /// Creates `xebec.previous`. Another process writes it, because a file that is still open in a child of another test cannot be run.
+    fn keep_previous(directory: &Path, script: &str) {
+        std::fs::write(directory.join("script"), script).unwrap();
+        let mut install = std::process::Command::new("install");
+        assert!(install.args(["script", "xebec.previous"]).current_dir(directory).status().unwrap().success());
+    }
+
     #[test]
-    fn rollback_needs_neither_a_running_service_nor_a_binary_that_works() {
+    fn rollback_replaces_a_new_binary_that_has_not_started_yet_without_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path();
+        let older = "#!/bin/sh\necho xebec 0.5.0";
+        std::fs::write(path.join("xebec"), "newer").unwrap();
+        keep_previous(path, older);
+        let service = Service::start(path, path, path);
+        for step in ["stage-previous", "reinstall", "clear"] {
+            assert!(service.run([step, ""]).status.success(), "{step}");
+        }
+        assert_eq!(std::fs::read_to_string(path.join("xebec")).unwrap(), older);
+        assert!(!path.join("calls").exists());
+    }
+
+    #[test]
+    fn version_of_a_file_is_known_even_if_it_rejects_the_flags_of_the_service() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path();
+        std::fs::write(path.join("file"), "#!/bin/sh\n[ \"$1\" = --version ] && echo xebec 0.7.0").unwrap();
+        let mut service = Service::start(path, path, path);
+        service.functions = "exec <file";
+        let staged = service.run(["stage", "binary"]);
+        assert!(staged.status.success() && staged.stdout.ends_with(b" 0.7.0\n"), "{staged:?}");
+        assert!(!service.run(["check-flags", ""]).status.success());
+    }
+
+    #[test]
+    fn rollback_needs_no_running_service_no_binary_that_works_and_no_free_space() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().canonicalize().unwrap();
         let older = format!("#!/bin/sh\necho \"$*\" >>{}/asked; echo xebec 0.5.0", path.display());
         std::fs::write(path.join("xebec"), "broken").unwrap();
-        std::fs::write(path.join("xebec.previous"), &older).unwrap();
+        keep_previous(&path, &older);
         let mut service = Service::start(&path, &path, &path);
-        service.functions = "STATE=auto-restart SERVICE=0";
+        service.functions = "STATE=auto-restart SERVICE=0; mkdir() { return 1; }; install() { return 1; }";
         let run = |step| {
             let output = service.run(step);
             assert!(output.status.success(), "{output:?}");
@@ -296,7 +330,8 @@ mod tests {
 
         let status = Status::parse(run(["inspect", ""]).trim()).unwrap();
         assert!(!status.is_running() && status.build.is_none(), "{status:?}");
-        assert!(run(["stage", "previous"]).ends_with(" 0.5.0\n"));
+        assert!(run(["stage-previous", ""]).ends_with(" 0.5.0\n"));
+        run(["check-flags", ""]);
         run(["switch", ""]);
         let read = |file| std::fs::read_to_string(path.join(file)).unwrap();
         assert_eq!(read("asked"), "--version\nserver --config FILE --help\n");

@@ -54,6 +54,8 @@ program=$(property ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')
 [ -n "$program" ] || fail "there is no service $unit"
 process=/proc/$(property MainPID)
 staged=$program.staged
+# A rollback stages only a hard link, because a full disk has no room even for a directory.
+if [ -f "$staged" ]; then new=$staged before=$program.before; else new=$staged/xebec before=$staged/before; fi
 # A rollback must also work while the service is stopped or keeps exiting.
 state=$(property SubState)
 if [ "$state" = running ]; then current=$process/exe; else current=$program; fi
@@ -85,18 +87,24 @@ stage)
     deb) dpkg-deb --fsys-tarfile new.deb | tar -xO ./usr/bin/xebec ;;
     rpm) rpm2archive - <new.rpm | tar -xzO ./usr/bin/xebec ;;
     gz) tar -xzOf new.gz --wildcards '*/bin/xebec' ;;
-    previous) cat "$program.previous" || fail "no earlier version is kept here: give its file" ;;
     *) cat new.binary ;;
     esac >xebec
     chmod 755 xebec
     describe ./xebec
-    # It must accept the flags and the configuration of the service.
+    ;;
+stage-previous)
+    flock "${program%/*}" rm -rf "$staged"
+    [ -f "$program.previous" ] || fail "no earlier version is kept here: give its file"
+    place "$program.previous" "$staged"
+    describe "$staged"
+    ;;
+check-flags)
     cd /
-    { arguments; printf -- '--help\0'; } | xargs -0 "$staged/xebec" >/dev/null
+    { arguments; printf -- '--help\0'; } | xargs -0 "$new" >/dev/null
     ;;
 ask)
     echo list:
-    if [ "$argument" = staged ]; then asked=$staged/xebec; else asked=$current; fi
+    if [ "$argument" = staged ]; then asked=$new; else asked=$current; fi
     shift 3
     timeout 600 "$asked" check-upgrade "$@"
     ;;
@@ -130,23 +138,23 @@ keep)
     put "$process/exe" "$program.previous"
     ;;
 switch)
-    place "$current" "$staged/before"
+    place "$current" "$before"
     store=$(find_store)
-    if [ -n "$store" ]; then
+    if [ -n "$store" ] && [ -d "$staged" ]; then
         echo "$store" >"$staged/store"
         cat "$store/store.json" >"$staged/store.json"
     fi
     if [ -n "$argument" ]; then
         [ -n "$store" ] || fail "the datastore of $unit was not found"
         stop
-        quietly "$staged/before" convert-data --to "$argument" --data-dir "$store"
+        quietly "$before" convert-data --to "$argument" --data-dir "$store"
     fi
     if [ -f "$staged/new.deb" ] && dpkg-query --search "$program" >/dev/null 2>&1; then
         quietly dpkg --install "$staged/new.deb"
     elif [ -f "$staged/new.rpm" ] && rpm --query --file "$program" >/dev/null; then
         quietly rpm --upgrade --oldpackage --replacepkgs "$staged/new.rpm"
     else
-        place "$staged/xebec" "$program"
+        place "$new" "$program"
     fi
     trap - EXIT
     restart
@@ -157,16 +165,20 @@ revert)
         stop
         # The new version may be unable to run. It is needed only if it has rewritten store.json, which names the data's format.
         [ "$(cat "$store/store.json")" = "$(cat "$staged/store.json")" ] ||
-            quietly "$staged/xebec" convert-data --to "$argument" --data-dir "$store"
+            quietly "$new" convert-data --to "$argument" --data-dir "$store"
     fi
-    place "$staged/before" "$program"
+    place "$before" "$program"
     trap - EXIT
     restart
+    ;;
+reinstall)
+    # The service can still run the old version although the new package is installed, which its next start would run.
+    cmp -s "$new" "$program" || place "$new" "$program"
     ;;
 log)
     journalctl --identifier=xebec --lines=8 --output=cat --no-pager
     ;;
 clear)
-    rm -rf "$staged" "$program.part" "$program.previous.part"
+    rm -rf "$staged" "$staged.part" "$program.before" "$program.before.part" "$program.part" "$program.previous.part"
     ;;
 esac
