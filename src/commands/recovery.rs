@@ -133,6 +133,7 @@ fn print_next_steps(aside: Option<&Path>) {
     if let Some(aside) = aside {
         println!("Its old data is in {}; delete it once the cluster is healthy.", aside.display());
     }
+    println!("If you revoked a CA, key or token while this master was not running in the cluster, revoke it again.");
     println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
     println!("A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.");
 }

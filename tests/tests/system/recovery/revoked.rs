@@ -75,7 +75,7 @@ fn restore_on_a_master_without_a_record_of_its_keys_continues_the_rotation_in_th
     fs::write(server.join("tls/sa.key"), old_key)?;
     let lost_files = ["tls/sa-former.key", "tls/known.json", "store/store.json"];
     lost_files.iter().try_for_each(|file| fs::remove_file(server.join(file)))?;
-    on(&master, &["cluster", "restore", &snapshot])?;
+    contains(&on(&master, &["cluster", "restore", &snapshot])?, "revoke it again")?;
     start(&mut master)?;
 
     ensure!(keys(&master)? == rotated, "the master's older key has replaced that of the snapshot");
