@@ -267,8 +267,12 @@ fn simulation_detects_each_deliberately_planted_bug() {
         ("count-lagging-voters", "membership-beside-behind"),
         ("measure-lag-by-commit", "large-packets-lost"),
     ] {
-        let (good, said) = verify(1, 0, scenario, Some(bug));
+        // Some scenarios draw their faults, and not each draw reaches the bug.
+        let found = (1..=8).map(|seed| (seed, verify(seed, 0, scenario, Some(bug)))).find(|(_, (good, _))| !good);
+        let (seed, (_, said)) = found.unwrap_or_else(|| panic!("{scenario} does not find {bug}"));
         println!("{bug}: {said}");
-        assert!(!good && !said.contains("no such bug"), "{scenario} does not find {bug}");
+        assert!(!said.contains("no such bug"));
+        // Other tests run the first seed without the bug.
+        assert!(seed == 1 || verify(seed, 0, scenario, None).0, "{}", replay(seed, scenario));
     }
 }
