@@ -18,7 +18,7 @@ const POD: &[Limit] = &[
             + values(&spec["affinity"]["podAntiAffinity"])
             + values(&spec["topologySpreadConstraints"])
     }),
-    // In the scheduler and the controllers, a variable takes up to 30 times the memory of its JSON.
+    // In the scheduler and the controllers, a variable needs up to 30 times the memory of its JSON.
     (10_000, "environment variables in its containers and init containers", |spec| {
         let containers = spec.list(&["containers"]).iter().chain(spec.list(&["initContainers"]));
         containers.map(|container| lengths(container, &["env", "envFrom"])).sum()

@@ -117,6 +117,14 @@ impl Bundle {
         Ok(private_keys(&self.rotated()?).any(|key| retired_path(server, key).exists()))
     }
 
+    /// Returns whether this bundle is an earlier state of the keys of the master in `server`: it has a key that the master has retired, and
+    /// none that the master does not know.
+    pub fn precedes_keys_of(&self, server: &Path) -> Result<bool> {
+        let held = read_rotated(server)?;
+        let is_known = |key: &String| private_keys(&held).any(|own| own == key) || retired_path(server, key).exists();
+        Ok(self.has_retired_key(server)? && private_keys(&self.rotated()?).all(is_known))
+    }
+
     /// Returns those of the masters' shared files that a rotation of the CA or of the keys replaces, with their contents.
     pub fn rotated(&self) -> Result<RotatedFiles> {
         let mut files = RotatedFiles::new();

@@ -13,7 +13,6 @@ use super::world::{World, name};
 /// running voters have stalled, also when only damaged voters have the newest entries.
 ///
 /// self-repair.md: "Writes continue if two voters can open their state databases, and their Raft logs are intact and agree".
-/// self-repair.md: "merges no files until it is repaired or restarted again".
 /// self-repair.md: "A stalled leader hands over to the witness if no master can take over".
 pub fn work_on_bad_blocks(world: &mut World) {
     let voters = world.settled_voters();

@@ -76,11 +76,17 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     ];
     let mut second = master(network.host(12)?, "master-2", &join)?;
     let mut third = master(network.host(13)?, "master-3", &join)?;
+    let leaked = token(&first.kubeconfig(), &["create", "--description=leaked"])?;
     let snapshot = on(&first, &["snapshot", "save"])?;
 
     // The other two are cut off, and go on as a majority.
     first.kill()?;
     let seen = eventually("they write", WAIT_TIMEOUT, || write(&second.kubectl()?, "lost"))?;
+    xebec(&second.kubeconfig(), &["certificate", "rotate-service-account-key"])?;
+    token(&second.kubeconfig(), &["delete", leaked.trim()])?;
+    xebec(&second.kubeconfig(), &["certificate", "rotate-service-account-key", "--finish", "--force"])?;
+    let signing_key = |master: &Machine| std::fs::read(master.data_dir().join("server/tls/sa.key"));
+    let rotated = signing_key(&second)?;
     third.host.set_plugged(false)?;
     on(&first, &["cluster", "reset"])?;
     start(&mut first)?;
@@ -94,6 +100,10 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     on(&second, &["cluster", "rejoin"])?;
     start(&mut second)?;
     let seen = write(&second.kubectl()?, "after-the-rejoin")?;
+    eventually("the rejoin repeats the revocations that the first master has missed", WAIT_TIMEOUT, || {
+        ensure!(signing_key(&first)? == rotated && !token(&first.kubeconfig(), &["list"])?.contains("leaked"));
+        Ok(())
+    })?;
 
     // The snapshot is of the cluster before the reset. The third master has heard of neither.
     first.kill()?;
