@@ -41,7 +41,10 @@ impl Role {
                 network_interface: node.network_interface.clone(),
             }),
             master: master.cloned(),
-            token: token.clone().filter(|token| !token.is_empty()),
+            token: token
+                .clone()
+                .filter(|token| !token.is_empty())
+                .or_else(|| master.and_then(|_| service.pending_token())),
         }
     }
 

@@ -91,7 +91,10 @@ impl Cluster {
         nodes.retain(|node| runs_xebec(node) && !skipped.contains(&node.name_any()));
         let (mut machines, mut masters) = (Vec::new(), Vec::new());
         let down = members.iter().find(|member| !member.witness && member.api_url.is_none()).map(|member| {
-            format!("the master {} is down: start it, or run `xebec member remove {}`", member.name, member.id)
+            format!(
+                "the master {} is down: start it, or if it is lost for good, run `xebec member remove {}`",
+                member.name, member.id
+            )
         });
         let usual_port = match members.iter().find_map(|member| socket_address(member.api_url.as_deref()?)) {
             Some(api) => api.port(),

@@ -12,6 +12,13 @@ impl Service {
     pub fn environment(self) -> Vec<(String, String)> {
         parse(&text_file::read(self.environment_file()).unwrap_or_default())
     }
+
+    /// Returns the token that an earlier `xebec install` has left for a service that still waits to join, unless it has escapes.
+    pub fn pending_token(self) -> Option<String> {
+        let text = text_file::read(self.environment_file()).ok().filter(|_| !self.has_joined())?;
+        let token = unquoted(text.lines().find_map(|line| line.strip_prefix("XEBEC_TOKEN="))?);
+        (!token.is_empty() && !token.contains('\\')).then(|| token.to_owned())
+    }
 }
 
 fn parse(text: &str) -> Vec<(String, String)> {

@@ -76,6 +76,15 @@ fn only_the_first_installation_reads_the_files_for_k3s_and_status_shows_why_the_
 }
 
 #[test]
+fn installation_of_a_machine_that_waits_for_its_master_can_be_repeated_without_the_token() -> Result<()> {
+    let network = Network::new()?;
+    let machine = boot(&network, 1)?;
+    let absent = network.host(12)?;
+    machine.run(&format!("{INSTALL} --join https://{}:6443", absent.address))?;
+    contains(&machine.run("xebec install server")?, "joins as soon as")
+}
+
+#[test]
 fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serves() -> Result<()> {
     let network = Network::new()?;
     let [first, second, third] = [boot(&network, 1)?, boot(&network, 2)?, boot(&network, 3)?];
