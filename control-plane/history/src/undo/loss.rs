@@ -62,6 +62,11 @@ pub(super) fn guard(mut decision: Decision, write: &Write<'_>, claims: &dyn Clai
                 "its driver may have deleted the data; it gets the policy Retain, so that nothing more is deleted",
             );
         }
+        // It adopts the pods that its deletion has orphaned, whatever their ordinals are.
+        (Effect::Restore, _) if write.entry.change.group_resource() == STATEFUL_SETS => {
+            let absent = serde_json::json!({"metadata": {"namespace": write.entry.change.namespace}});
+            of_scaling(&absent, &decision.body, claims)
+        }
         (effect, Some(current)) if effect.writes() && effect != Effect::Restore => {
             of_update(current, &decision.body, write, claims)
         }
@@ -136,7 +141,9 @@ fn may_be_reclaimed(volume: &Value, write: &Write<'_>, claims: &dyn Claims) -> b
         return false;
     }
     let reference = serde_json::json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": claim["name"], "uid": claim["uid"]});
-    write.is_of_period || !claims.is_alive(&reference, claim.text(&["namespace"]))
+    // Its claim may be alive, but bound to another volume.
+    let is_released = write.current.is_some_and(|current| current["status"]["phase"] == "Released");
+    write.is_of_period || is_released || !claims.is_alive(&reference, claim.text(&["namespace"]))
 }
 
 fn of_scaling(current: &Value, new: &Value, claims: &dyn Claims) -> Option<Risk> {
@@ -208,6 +215,7 @@ mod tests {
             (volume("Retain", "gone"), volume("Recycle", "gone"), "", Effect::Skip),
             (volume("Retain", "alive"), volume("Delete", "alive"), "period overwrite", Effect::Skip),
             (volume("Delete", "alive"), volume("Delete", "gone"), "", Effect::Skip),
+            (json!({"status": {"phase": "Released"}}), volume("Delete", "alive"), "", Effect::Skip),
             (volume("Retain", "alive"), volume("Delete", "alive"), "", Effect::Revert),
             (volume("Delete", "gone"), volume("Retain", "gone"), "period", Effect::Revert),
             (volume("Delete", "alive"), volume("Delete", "alive"), "period", Effect::Revert),
@@ -245,6 +253,7 @@ mod tests {
         let note = "scaling it down deletes the claims data-db-1";
         let careful = guarded("statefulsets.apps", &set(3, "Delete"), &set(1, "Delete"), "");
         assert_eq!((careful.effect, careful.note), (Effect::Conflict, format!("{note}; --overwrite does that anyway")));
+        assert_eq!(guarded("statefulsets.apps", &Value::Null, &set(1, "Delete"), "").effect, Effect::Conflict);
         let forced = guarded("statefulsets.apps", &set(3, "Delete"), &set(1, "Delete"), "overwrite");
         assert_eq!((forced.effect, forced.note.as_str()), (Effect::Revert, note));
         for (current, new) in [(set(3, "Delete"), set(1, "Retain")), (set(1, "Delete"), set(3, "Delete"))] {
