@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use flag_sources::Flags;
 use flag_sources::config_file::Configuration;
 use flag_sources::k3s::Environment;
 use machine::service::Service;
@@ -56,6 +57,13 @@ impl Layers {
         [&self.inherited[..], &self.own, &self.drop_ins, &self.named].concat()
     }
 
+    /// Returns whether the drop-in files replace the list `name`. If they only append to it, reading them twice makes it longer.
+    pub fn drop_ins_replace(&self, name: &str) -> bool {
+        let value =
+            |files: &[PathBuf]| Some(Configuration::Layers(files).entries(&Flags(Vec::new())).ok()?.remove(name)?.1);
+        value(&self.drop_ins).is_some_and(|once| Some(once) == value(&[&self.drop_ins[..], &self.drop_ins].concat()))
+    }
+
     /// Returns the files whose settings are saved in the service's configuration file.
     pub fn saved(&self) -> Vec<PathBuf> {
         [&self.inherited[..], &self.own, &self.named].concat()
@@ -76,10 +84,17 @@ pub fn changed(before: &Settings, now: &Settings) -> Vec<String> {
 }
 
 /// Returns the name of a setting that is `asked` for but would have no effect, because a drop-in file gives it another value. `own` are the
-/// settings of the service's configuration file, and `installed` those of that file with its drop-in files. Lists are left out, because a
-/// drop-in file may append to them.
-pub fn overridden<'a>(own: &Settings, installed: &'a Settings, asked: &Settings) -> Option<&'a str> {
-    let mut of_drop_ins = installed.iter().filter(|(name, value)| !value.is_array() && own.get(*name) != Some(*value));
+/// settings of the service's configuration file, and `installed` those of that file with its drop-in files. A list counts only if it
+/// `is_replaced`, because a drop-in file may append to it.
+pub fn overridden<'a>(
+    own: &Settings,
+    installed: &'a Settings,
+    asked: &Settings,
+    is_replaced: impl Fn(&str) -> bool,
+) -> Option<&'a str> {
+    let mut of_drop_ins = installed
+        .iter()
+        .filter(|(name, value)| if value.is_array() { is_replaced(name) } else { own.get(*name) != Some(*value) });
     of_drop_ins.find(|(name, value)| asked.get(*name) != Some(*value)).map(|(name, _)| name.as_str())
 }
 
@@ -94,6 +109,29 @@ mod tests {
     }
 
     #[test]
+    fn list_is_overridden_by_a_drop_in_file_that_does_not_append() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("50-own.yaml");
+        let layers = Layers {
+            environment: Environment::new(),
+            inherited: vec![],
+            own: vec![],
+            drop_ins: vec![file.clone()],
+            named: vec![],
+        };
+        let installed = settings(json!({"tls-san": ["a"]}));
+        let asked = settings(json!({"tls-san": ["a", "b"]}));
+        for (text, expected) in [("tls-san: [a]", Some("tls-san")), ("tls-san+: [a]", None), ("debug: true", None)] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(
+                overridden(&Settings::new(), &installed, &asked, |name| layers.drop_ins_replace(name)),
+                expected,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn setting_that_a_drop_in_file_would_override_is_named() {
         let own = settings(json!({"max-pods": "100", "https-port": "1"}));
         let installed = settings(json!({"max-pods": "200", "https-port": "1"}));
@@ -101,7 +139,7 @@ mod tests {
             (json!({"max-pods": "200", "https-port": "2"}), None),
             (json!({"max-pods": "300", "https-port": "1"}), Some("max-pods")),
         ] {
-            assert_eq!(overridden(&own, &installed, &settings(asked)), expected);
+            assert_eq!(overridden(&own, &installed, &settings(asked), |_| false), expected);
         }
     }
 }

@@ -100,7 +100,8 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environ
         let no_variables = Environment::new();
         let own = read(&no_variables, &layers.own, &[]).unwrap_or_default();
         let installed = read(&no_variables, &layers.installed(), &[]).unwrap_or_default();
-        if let Some(name) = layers::overridden(&own, &installed, &read(environment, &layers.asked(), rest)?) {
+        let asked = read(environment, &layers.asked(), rest)?;
+        if let Some(name) = layers::overridden(&own, &installed, &asked, |name| layers.drop_ins_replace(name)) {
             bail!(
                 "nothing was installed: a file in {}.d sets {name}, so change it there",
                 service.config_file().display()

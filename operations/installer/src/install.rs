@@ -17,8 +17,8 @@ use file_util::{atomic_file, text_file};
 use flag_sources::config_file;
 use machine::data_disk::{DataDisk, Missing};
 use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service, State, install_file};
-use masters::data_dir;
 use masters::join_token::Token;
+use masters::{data_dir, version};
 use serde_json::{Map, Value};
 
 use crate::{Role, check, k3s_files};
@@ -57,6 +57,7 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     let token = role.token.as_deref();
     Token::from_flag(token).context("--token")?;
     preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
+    confirm_downgrade(service)?;
     let program = install_binary(service)?;
     let is_new_unit = install_unit(service, program, role)?;
     create_config_dir()?;
@@ -72,6 +73,7 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     if let Some(former) = former {
         former.stop(service)?;
     }
+    let has_the_token = role.has_begun() || role.token == service.pending_token();
     if token.is_some() {
         set_token(service, token)?;
         // With a token the operator asks for a join, also where data have been.
@@ -88,7 +90,8 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         println!("It was not started, because of --no-start.");
         return former.map_or(Ok(()), FormerRole::forget);
     }
-    let is_current = !is_new_unit && runs(service, program) && observe::has_current_settings(role).await;
+    let is_current =
+        has_the_token && !is_new_unit && runs(service, program) && observe::has_current_settings(role).await;
     let outcome = activate(&args, is_current).await;
     match (former, outcome) {
         (None, outcome) => outcome,
@@ -116,7 +119,7 @@ fn runs(service: Service, program: &str) -> bool {
 }
 
 /// Starts or restarts the service if that is needed, and reports the outcome. `is_current` tells whether the service's process has the
-/// installed binary and settings.
+/// installed binary and settings, and the token if it still has to join.
 async fn activate(args: &Options, is_current: bool) -> Result<()> {
     let role = &args.role;
     let service = role.service;
@@ -134,7 +137,9 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
             && !role.has_begun()
             && !check::master_responds(url).await
         {
-            service.init().restart()?;
+            if !is_current {
+                service.init().restart()?;
+            }
             println!(
                 "This machine joins as soon as {url} responds; `xebec status` shows whether it has. The token stays in {}.",
                 service.environment_file().display()
@@ -203,6 +208,18 @@ fn install_binary(service: Service) -> Result<&'static str> {
     let program = if is_local { LOCAL } else { OPT };
     install_file(Path::new(program), &fs::read(own)?, 0o755)?;
     Ok(program)
+}
+
+/// Says if the service runs a later version than this one, and at a terminal asks for confirmation.
+fn confirm_downgrade(service: Service) -> Result<()> {
+    let program = service.init().pid().map_or_else(|| LOCAL.to_owned(), |pid| format!("/proc/{pid}/exe"));
+    let printed = machine::output(&program, &["--version"]).unwrap_or_default();
+    let installed = printed.split_whitespace().nth(1).and_then(|word| word.parse::<version::Version>().ok());
+    let Some(installed) = installed.filter(|installed| *installed > version::own()) else {
+        return Ok(());
+    };
+    println!("This is a downgrade from {installed} to {}.", version::own());
+    admin::prompt::confirm_at_terminal("Downgrade?")
 }
 
 /// Sets or removes the token in the service's environment file. Other variables in the file, such as those of a proxy, are kept.

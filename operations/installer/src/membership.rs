@@ -44,7 +44,10 @@ async fn lacks_this_master(url: &str, data_dir: &Path) -> bool {
     let cluster = ClusterAccess::at(data_dir);
     let is_missing = async {
         let own = member::list(&cluster.client().await?).await?.own.id;
-        let theirs = member::list(&cluster.client_of(url).await?).await?;
+        let mut config = cluster.config().await?;
+        config.cluster_url = url.parse()?;
+        config.tls_server_name = Some(MASTER_NAME.to_owned());
+        let theirs = member::list(&node::master_client(&config)?).await?;
         anyhow::Ok(theirs.members.iter().all(|member| member.id != own))
     };
     matches!(tokio::time::timeout(TIMEOUT, Box::pin(is_missing)).await, Ok(Ok(true)))

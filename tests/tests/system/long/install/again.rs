@@ -80,8 +80,16 @@ fn installation_of_a_machine_that_waits_for_its_master_can_be_repeated_without_t
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
     let absent = network.host(12)?;
-    machine.run(&format!("{INSTALL} --join https://{}:6443", absent.address))?;
-    contains(&machine.run("xebec install server")?, "joins as soon as")
+    machine.run(
+        r"mv /usr/local/bin/xebec .; printf '#!/bin/sh\necho xebec 99.0.0' >later; install later /usr/local/bin/xebec",
+    )?;
+    contains(&machine.run(&format!("./{INSTALL} --join https://{}:6443", absent.address))?, "a downgrade from 99.0.0")?;
+    eventually("a further call restarts nothing", WAIT_TIMEOUT, || {
+        let started = machine.invocation()?;
+        contains(&machine.run("xebec install server")?, "joins as soon as")?;
+        ensure!(machine.invocation()? == started);
+        Ok(())
+    })
 }
 
 #[test]
