@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_store::{
-    Bootstrap, Config, Error, KeyRange, OpenError, Repair, StoppedMember, Store, WatchError, WatchRequest,
-    force_new_cluster, force_new_cluster_accepting_loss,
+    Bootstrap, Config, Error, KeyRange, OpenError, StoppedMember, Store, WatchError, WatchRequest, force_new_cluster,
+    force_new_cluster_accepting_loss,
 };
 
 use crate::harness::*;
