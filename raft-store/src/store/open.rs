@@ -35,7 +35,7 @@ use crate::mvcc::rows::Rows;
 use crate::raft::{Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage};
 use crate::repair::Repairs;
 use crate::watch::Hub;
-use crate::{Config, Leadership, Metrics, OpenError};
+use crate::{Config, Error, Leadership, Metrics, OpenError};
 
 /// Opens the Raft log and the state database for writing, and starts the member. The log and the database must already have been checked
 /// for damage, or newly created by a repair.
@@ -244,7 +244,7 @@ impl Shared {
         let quota = self.quota.clone();
         let view = self.view.clone();
         tokio::spawn(async move {
-            while quota.settle_when_caught_up(&reads, &view).await.is_err() {
+            while quota.settle_when_caught_up(&reads, &view).await.is_err_and(|error| error != Error::Stopped) {
                 tokio::time::sleep(retry).await;
             }
         })
