@@ -458,7 +458,7 @@ mod tests {
         assert_eq!(caller.await.unwrap(), Err(Error::LeaderChanged));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn callers_get_an_error_when_their_proposal_times_out() {
         let proposals = proposals();
         let flying = propose(&proposals, 7, None);
