@@ -125,7 +125,11 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
     flags.push("--disable-agent".into());
     let host = network.host(12)?;
     ends(&mut Machine::start_program(old.clone(), host, "server", "old", &flags)?)?;
-    first.roll_back(old.clone())?;
+    first.process.take().context("not running")?.stop()?;
+    // Given only the store, the conversion does not check the Kubernetes version, and that of 0.5 never did.
+    tests::convert_data(&first.data_dir().join("server/store"), "0.4")?;
+    first.program = old.clone();
+    first.spawn()?;
     ends(&mut first)?;
 
     first.program = tests::binary()?;
