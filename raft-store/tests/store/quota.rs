@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_store::*;
 
-use crate::harness::{Cluster, open};
+use crate::harness::{Cluster, free_url, open, within};
 
 async fn put(store: &Store, key: &str, bytes: usize) -> Result<i64, Error> {
     let request = PutRequest {
@@ -108,20 +108,23 @@ async fn quota_counts_uncompressed_bytes_and_a_reset_store_has_room_for_half_as_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_that_a_crash_has_left_only_in_the_log_gets_room_too() {
+async fn data_that_a_member_replays_from_the_log_gets_room_too() {
     let mut cluster = Cluster::bootstrap(1).await;
     cluster.leader(None).await;
     put(cluster.member(0), "k", 300_000).await.unwrap();
-    // Closing the database would flush it.
-    let crashed = cluster.dir("crashed");
-    let copy = std::process::Command::new("cp").arg("-a").args([&cluster.configs[0].data_dir, &crashed]).status();
-    assert!(copy.unwrap().success());
-    cluster.shutdown(0).await;
-    cluster.configs[0].data_dir = crashed;
-    cluster.configs[0].quota_backend_bytes = 100_000;
-    cluster.start(0).await;
-    put(cluster.member(0), "k", 100_000).await.unwrap();
-    assert_eq!(put(cluster.member(0), "k", 100_000).await, Err(Error::NoSpace));
+    let url = free_url();
+    cluster.member(0).member_add(vec![url.clone()], false).await.unwrap();
+    let members = vec![("m0".to_owned(), cluster.url(0))];
+    let at = cluster.add_config("m1", &url, Bootstrap::Existing { members });
+    cluster.configs[at].quota_backend_bytes = 100_000;
+    cluster.start(at).await;
+    within(async {
+        while cluster.member(at).quota_allowance().is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    assert_eq!(cluster.member(at).quota_bytes() / 1000, 450);
     cluster.close().await;
 }
 
