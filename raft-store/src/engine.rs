@@ -470,13 +470,19 @@ impl Snapshot {
 
     /// Visits all rows of a column family once, without filling the block cache.
     pub fn scan_all(&self, family: Family, visit: &mut Visit<'_>) -> Result<(), EngineError> {
-        let options = || {
-            let mut options = self.options();
-            options.fill_cache(false);
-            options.set_readahead_size(limits::SCAN_READAHEAD_BYTES);
-            options
-        };
-        scan(self.engine(), options, family, &[], None, visit)
+        scan(self.engine(), || self.scan_options(), family, &[], None, visit)
+    }
+
+    /// Visits all rows like [`Self::scan_all`], but passes references to large values as they are stored.
+    pub fn scan_all_stored(&self, family: Family, visit: &mut Visit<'_>) -> Result<(), EngineError> {
+        scan_stored(self.engine(), self.scan_options(), family, &[], None, visit)
+    }
+
+    fn scan_options(&self) -> ReadOptions {
+        let mut options = self.options();
+        options.fill_cache(false);
+        options.set_readahead_size(limits::SCAN_READAHEAD_BYTES);
+        options
     }
 
     fn options(&self) -> ReadOptions {

@@ -17,7 +17,7 @@ pub use format::{Header, decode_foreign_block, encode_rows};
 pub use fuzzing::{fix_checksums, sample_file};
 pub use load::load;
 pub use receive::{Received, Receiver};
-pub use source::{SnapshotStream, Source};
+pub use source::{References, SnapshotStream, Source};
 
 use std::path::PathBuf;
 

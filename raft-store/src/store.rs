@@ -52,7 +52,7 @@ use crate::mvcc::{Failure, range, txn, validate};
 use crate::planted::{Bug, planted};
 use crate::raft::{Applied, Node};
 use crate::request_size::request_size;
-use crate::snapshot::Source;
+use crate::snapshot::{References, Source};
 use crate::watch::Hub;
 use crate::*;
 pub use auto_compaction::AutoCompaction;
@@ -395,7 +395,7 @@ impl Store {
         Ok(SnapshotStream {
             size: size.map_err(|_| Error::Stopped)?.map_err(failed)?,
             revision,
-            blocks: source.stream(0),
+            blocks: source.stream(References::Resolved, 0),
         })
     }
 

@@ -9,10 +9,11 @@ use openraft::storage::RaftStateMachine;
 
 use super::snapshot::StateSnapshot;
 use crate::data_dir::DataDir;
-use crate::engine::Engine;
+use crate::engine::{Engine, Snapshot};
 use crate::mvcc::apply::Mvcc;
+use crate::mvcc::engine::{Family, Step};
 use crate::mvcc::hash;
-use crate::snapshot::{Receiver, SnapshotError};
+use crate::snapshot::{Receiver, References, SnapshotError, Source};
 use crate::*;
 
 const CLUSTER: u64 = 7;
@@ -40,6 +41,15 @@ async fn bytes_of(store: &Store) -> Vec<u8> {
         bytes.extend_from_slice(&chunk.unwrap());
     }
     assert_eq!(bytes.len() as u64, stream.size);
+    bytes
+}
+
+async fn read(source: &std::sync::Arc<Source>, references: References, offset: u64) -> Vec<u8> {
+    let mut blocks = source.stream(references, offset);
+    let mut bytes = Vec::new();
+    while let Some(block) = blocks.recv().await {
+        bytes.extend_from_slice(&block.unwrap());
+    }
     bytes
 }
 
@@ -174,18 +184,43 @@ async fn interrupted_snapshot_stream_resumes_with_the_same_bytes() {
     let again = raft.get_snapshot().await.unwrap().unwrap().snapshot;
     let (first, again) = (first.source().unwrap(), again.source().unwrap());
     assert_eq!(first.id, again.id, "kept until the next checkpoint");
-    let read = async |source: &std::sync::Arc<crate::snapshot::Source>, offset| {
-        let (mut blocks, mut bytes) = (source.stream(offset), Vec::new());
-        while let Some(block) = blocks.recv().await {
-            bytes.extend_from_slice(&block.unwrap());
-        }
-        bytes
-    };
-    let whole = read(first, 0).await;
+    let whole = read(first, References::Resolved, 0).await;
     assert_eq!(whole.len() as u64, first.size().unwrap());
     for offset in [1, 100_000, whole.len() as u64 - 3] {
-        assert_eq!(read(again, offset).await, whole[offset as usize..]);
+        assert_eq!(read(again, References::Resolved, offset).await, whole[offset as usize..]);
     }
+    store.shutdown().await;
+}
+
+/// self-repair.md: "A compressed transfer is about as large as the leader's files".
+#[tokio::test(flavor = "multi_thread")]
+async fn large_value_travels_once_and_arrives_without_a_reference() {
+    const MIB: usize = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).await;
+    let format = || {
+        serde_json::from_slice::<serde_json::Value>(&fs::read(dir.path().join("store.json")).unwrap()).unwrap()["format"].clone()
+    };
+    while format() != crate::data_dir::COMPACT_FORMAT {
+        tokio::time::sleep(limits::PROBE_INTERVAL / 10).await;
+    }
+    put(&store, "k", &vec![1; MIB]).await;
+    let snapshot = store.raft().get_snapshot().await.unwrap().unwrap().snapshot;
+    let source = snapshot.source().unwrap();
+    assert_eq!(read(source, References::Resolved, 0).await.len() / MIB, 2);
+    let sent = read(source, References::Kept, 0).await;
+    assert_eq!(sent.len() / MIB, 1);
+
+    let state = dir.path().join("copy");
+    receive(dir.path(), &sent).unwrap().move_to(&state).unwrap();
+    let copy = Snapshot::take(&Engine::open(&state, MIB).unwrap().into());
+    let mut sizes = Vec::new();
+    let scanned = copy.scan_all_stored(Family::Current, &mut |_, row| {
+        sizes.push(row.len() / MIB);
+        Ok(Step::Next)
+    });
+    scanned.unwrap();
+    assert_eq!(sizes, [1]);
     store.shutdown().await;
 }
 

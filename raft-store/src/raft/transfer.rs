@@ -1,8 +1,8 @@
 //! Transfers a snapshot of the whole state to a member that lags too far behind. It is sent in chunks over a separate connection, and
 //! resumes where it was interrupted. Offsets count the snapshot's bytes before compression.
 //!
-//! Chunks are compressed only if both members can do that. A leader shows it by announcing the size of the state on disk, which version 0.5
-//! ignores, and the receiver by the form of its response.
+//! Chunks are compressed, and hold each large value once, only if both members can do that. A leader shows it by announcing the size of the
+//! state on disk, which version 0.5 ignores, and the receiver by the form of its response.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig, Vote, log_id};
 use super::verifier::{Unverified, Verifier};
 use crate::peer::{Appended, Connection, Kind, Link, PeerError, Reply, decode_append_response, encode_append};
-use crate::snapshot::{Receiver, SnapshotError, Source};
+use crate::snapshot::{Receiver, References, SnapshotError, Source};
 use crate::{Error, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -70,14 +70,17 @@ pub async fn send(
     let begin = [source.id, size, source.copy_bytes()].map(u64::to_le_bytes).concat().into();
     let begun = timed(CHUNK_TIMEOUT, connection.start(Kind::SnapshotBegin, begin)?).await?;
     let begun: Begun = serde_json::from_slice(&begun).map_err(|_| PeerError::Broken)?;
-    let (Begun::Plain(mut offset) | Begun::Lz4 { lz4_from: mut offset }) = begun;
+    let (references, mut offset) = match begun {
+        Begun::Plain(from) => (References::Resolved, from),
+        Begun::Lz4 { lz4_from } => (References::Kept, lz4_from),
+    };
     tracing::info!(
         member = format_args!("{:x}", link.id),
         index = source.header.index,
         offset,
         "sending a snapshot to a peer"
     );
-    let mut blocks = source.stream(offset);
+    let mut blocks = source.stream(references, offset);
     let mut under_way = FuturesOrdered::new();
     while let Some(block) = blocks.recv().await {
         let block = block.map_err(|error| PeerError::Failed(Error::Storage(error.to_string())))?;
@@ -91,7 +94,7 @@ pub async fn send(
             *source.progressed.lock() = std::time::Instant::now();
         }
     }
-    while let Some(response) = under_way.next().await {
+    while let Some(response) = timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await? {
         response?;
     }
     let end = End { id: source.id, vote };
@@ -155,7 +158,7 @@ pub struct Incoming {
 
 struct Transfer {
     id: u64,
-    /// The size of the snapshot in bytes. A leader of version 0.4 announces none.
+    /// The size of the snapshot in bytes, with its references resolved. A leader of version 0.4 announces none.
     size: u64,
     /// The disk space in bytes that the state takes at most. Only a leader that can compress announces it.
     copy_bytes: Option<u64>,

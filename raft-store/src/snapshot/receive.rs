@@ -91,7 +91,8 @@ impl Receiver {
             let path = state.directory.0.clone();
             return Err(SnapshotError::OtherCluster { path, found: summary.header.cluster_id, expected: cluster_id });
         }
-        state.engine()?.flush()?;
+        // This member's data format may have no references.
+        state.engine()?.expand_references()?;
         let NewState { engine, directory } = state;
         drop(engine);
         Ok(Received { directory, summary })

@@ -15,10 +15,20 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::format::{self, FORMAT, Header, MAGIC, Rows, Totals};
+use crate::engine::Snapshot;
 use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::engine::{EngineError, Family, Step};
 use crate::raft::{Applied, StoredMembership, load_applied};
 use crate::{Error, limits, threads};
+
+/// What a stream has in place of the state's references to large values.
+#[derive(Clone, Copy, Debug)]
+pub enum References {
+    /// The values, as in a snapshot file. Every version reads this form.
+    Resolved,
+    /// The references themselves, so that each large value travels once. The receiver resolves them.
+    Kept,
+}
 
 /// A consistent view of this member's state, from which a snapshot is streamed. Its rows stay on disk as long as it is held.
 pub struct Source {
@@ -66,13 +76,14 @@ impl Source {
         }))
     }
 
-    /// Returns the size of the whole snapshot in bytes. The first call reads the whole state, so call it where blocking is allowed.
+    /// Returns the size of the whole snapshot in bytes, with its references resolved. The first call reads the whole state, so call it
+    /// where blocking is allowed.
     pub fn size(&self) -> Result<u64, EngineError> {
         if let Some(size) = self.size.get() {
             return Ok(*size);
         }
         let mut size = 0;
-        self.write(&mut |block| {
+        self.write(References::Resolved, &mut |block| {
             size += block.len() as u64;
             Ok(())
         })?;
@@ -86,7 +97,11 @@ impl Source {
     }
 
     /// Writes the snapshot, except for its final checksum, to `sink` in chunks of about one block.
-    fn write(&self, sink: &mut dyn FnMut(Vec<u8>) -> Result<(), EngineError>) -> Result<(), EngineError> {
+    fn write(
+        &self,
+        references: References,
+        sink: &mut dyn FnMut(Vec<u8>) -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
         let mut written = 0;
         let mut sink = |out: &mut Vec<u8>| -> Result<u64, EngineError> {
             written += out.len() as u64;
@@ -97,9 +112,13 @@ impl Source {
         format::put_header(&mut out, &self.header);
         sink(&mut out)?;
         let mut totals = Totals::default();
+        let scan = match references {
+            References::Resolved => Snapshot::scan_all,
+            References::Kept => Snapshot::scan_all_stored,
+        };
         for family in Family::ALL {
             let mut rows = Rows::new(family);
-            self.view.snapshot.scan_all(family, &mut |key, value| {
+            scan(&self.view.snapshot, family, &mut |key, value| {
                 rows.push(key, value);
                 totals.rows += 1;
                 totals.bytes += (key.len() + value.len()) as u64;
@@ -120,15 +139,15 @@ impl Source {
     }
 
     /// Streams the snapshot's bytes from `offset` on. They are read on a separate thread, a few blocks ahead of the receiver.
-    pub fn stream(self: &Arc<Self>, offset: u64) -> mpsc::Receiver<Block> {
+    pub fn stream(self: &Arc<Self>, references: References, offset: u64) -> mpsc::Receiver<Block> {
         let ahead = if threads::simulated() { usize::MAX >> 4 } else { limits::SNAPSHOT_BLOCKS_AHEAD };
         let (sender, receiver) = mpsc::channel(ahead);
         let source = self.clone();
-        threads::spawn_blocking(move || source.send(offset, &sender));
+        threads::spawn_blocking(move || source.send(references, offset, &sender));
         receiver
     }
 
-    fn send(&self, offset: u64, sender: &mpsc::Sender<Block>) {
+    fn send(&self, references: References, offset: u64, sender: &mpsc::Sender<Block>) {
         let gone = || EngineError::Io("the snapshot's receiver has gone".to_owned());
         let mut digest = Sha256::new();
         let mut skip = offset;
@@ -141,7 +160,7 @@ impl Source {
             }
             send(sender, Ok(rest)).map_err(|()| gone())
         };
-        let result = self.write(&mut |out| {
+        let result = self.write(references, &mut |out| {
             digest.update(&out);
             push(out.into())
         });
