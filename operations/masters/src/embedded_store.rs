@@ -285,6 +285,10 @@ impl Store for EmbeddedStore {
         self.applied.clone()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.store.is_stalled()
+    }
+
     async fn compact(&self, at: Revision) -> Result<(), StoreError> {
         self.store.compact(to_signed(at), false).await.map(drop).map_err(error)
     }

@@ -39,6 +39,11 @@ impl Store {
         damage.as_ref().map(ToString::to_string)
     }
 
+    /// Returns whether damage keeps this member from applying its log, so that its state is outdated until it is repaired.
+    pub fn is_stalled(&self) -> bool {
+        self.inner.node.prober.integrity.is_stalled()
+    }
+
     /// Returns whether a read or a write of the log or the state has encountered damage, even if the member has not acted on it yet.
     pub fn has_met_damage(&self) -> bool {
         let integrity = &self.inner.node.prober.integrity;

@@ -81,6 +81,21 @@ async fn user_with_many_unread_lists_gets_429_until_one_ends() {
     assert_eq!(get(&cluster, "careless", MAPS).await.err(), None);
 }
 
+/// self-repair.md: "It rejects even reads with `resourceVersion=0`".
+#[tokio::test]
+async fn stalled_master_serves_nothing_from_its_cache() {
+    let store = MemoryStore::default();
+    let cluster = Cluster::start_over(store.clone()).await;
+    cluster.get("/api/v1/namespaces/default").await;
+    for (is_stalled, error) in [(true, Some(503)), (false, None)] {
+        store.is_stalled.store(is_stalled, std::sync::atomic::Ordering::Relaxed);
+        for path in ["/api/v1/namespaces?resourceVersion=0", "/api/v1/namespaces/default?resourceVersion=1"] {
+            let response = cluster.ask(Verb::Get, path, JSON, &Value::Null).await;
+            assert_eq!(response.err().map(|(code, _)| code), error, "{path}");
+        }
+    }
+}
+
 async fn until_system_objects_pass(cluster: &Cluster, wanted: bool) {
     let health = &cluster.server.core.health;
     loop {

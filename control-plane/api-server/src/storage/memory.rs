@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub struct MemoryStore {
     inner: Arc<Mutex<Inner>>,
     applied: Arc<watch::Sender<Revision>>,
     max_request_bytes: usize,
+    /// Only tests set this.
+    pub(crate) is_stalled: Arc<AtomicBool>,
 }
 
 impl Default for MemoryStore {
@@ -66,7 +69,12 @@ impl MemoryStore {
             leases: HashMap::new(),
             next_lease: 1,
         };
-        Self { inner: Arc::new(Mutex::new(inner)), applied: Arc::new(watch::Sender::new(first)), max_request_bytes }
+        Self {
+            inner: Arc::new(Mutex::new(inner)),
+            applied: Arc::new(watch::Sender::new(first)),
+            max_request_bytes,
+            is_stalled: Arc::default(),
+        }
     }
 
     /// The current revision, and all entries at it.
@@ -219,6 +227,10 @@ impl Store for MemoryStore {
 
     fn applied(&self) -> watch::Receiver<Revision> {
         self.applied.subscribe()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), StoreError> {

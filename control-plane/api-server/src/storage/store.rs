@@ -195,6 +195,9 @@ pub trait Store: Send + Sync + 'static {
     /// Returns a receiver that follows this member's applied revision.
     fn applied(&self) -> watch::Receiver<Revision>;
 
+    /// Returns whether this member has stopped applying changes because its data is damaged.
+    fn is_stalled(&self) -> bool;
+
     /// Forgets history before `revision`.
     async fn compact(&self, revision: Revision) -> Result<(), StoreError>;
 

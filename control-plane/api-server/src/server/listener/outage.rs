@@ -1,6 +1,7 @@
 //! Makes clients leave a master that is cut off or stalled. Their watches would stay open without events while the other masters go on.
 //!
-//! Upstream ends all watches, and rejects new ones. This master still serves its cache to clients that come back, since no other may serve.
+//! Upstream ends all watches, and rejects new ones. A master that is cut off still serves its cache to clients that come back, since
+//! there may be no other.
 
 use std::sync::Arc;
 use std::time::Duration;

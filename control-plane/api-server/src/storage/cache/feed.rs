@@ -174,6 +174,9 @@ impl Caches {
 
     /// Waits until the caches are as recent as `read_revision` requires.
     pub async fn wait_until_fresh(&self, read_revision: ReadRevision) -> Result<(), FeedError> {
+        if self.store.is_stalled() {
+            return Err(StoreError::Unavailable("this master's data is damaged; use another master".into()).into());
+        }
         match read_revision {
             ReadRevision::Any => Ok(()),
             ReadRevision::Newest => self.catch_up().await.map(drop),

@@ -274,6 +274,10 @@ impl Store for EncryptedStore {
         self.inner().applied()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.inner().is_stalled()
+    }
+
     async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         self.inner().compact(revision).await?;
         self.forget_keys(revision).await.map_err(internal)
