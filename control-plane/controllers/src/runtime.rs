@@ -94,12 +94,7 @@ async fn report(check: &Check, controllers: &Health, informers: &Health) {
     loop {
         let (own, shared) = (controllers.problems(), informers.problems());
         let all = own.iter().chain(&shared);
-        let causes: Vec<_> = all.map(|p| format!("{}: {}", p.check, p.cause)).collect();
-        if causes.is_empty() {
-            check.pass()
-        } else {
-            check.fail(causes.join("; "))
-        }
+        check.record_causes(all.map(|problem| format!("{}: {}", problem.check, problem.cause)));
         tokio::select! {
             () = controllers.changed_from(&own) => {}
             () = informers.changed_from(&shared) => {}

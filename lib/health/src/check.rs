@@ -3,29 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::Problem;
 use crate::wording::describe_text;
+
+/// The maximum number of problems that one check lists.
+const MAX_LISTED: usize = 10;
 
 /// All checks of a component. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Health(watch::Sender<BTreeMap<&'static str, Option<Problem>>>);
-
-/// A failing health check, with its cause and its fix.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    pub check: String,
-    pub cause: String,
-    /// Advice on what an operator can do about the problem.
-    pub fix: String,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}. Fix: {}", self.check, self.cause, self.fix)
-    }
-}
+pub struct Health(watch::Sender<BTreeMap<&'static str, Vec<Problem>>>);
 
 /// The handle through which one part of a process reports its health. It passes until a failure is reported.
 #[derive(Clone, Debug)]
@@ -46,8 +34,8 @@ impl Health {
         Check { health, name, fix }
     }
 
-    /// Returns the name of every health check, each with its problem if the check fails.
-    pub fn checks(&self) -> Vec<(&'static str, Option<Problem>)> {
+    /// Returns the name of every health check, each with its problems.
+    pub fn checks(&self) -> Vec<(&'static str, Vec<Problem>)> {
         self.0.borrow().clone().into_iter().collect()
     }
 
@@ -66,7 +54,7 @@ impl Health {
 
 impl Check {
     pub fn pass(&self) {
-        self.set(None);
+        self.set(Vec::new());
     }
 
     pub fn fail(&self, cause: impl fmt::Display) {
@@ -75,27 +63,40 @@ impl Check {
 
     /// Marks this health check as failed. `fix` is advice for the operator that replaces the check's default advice.
     pub fn fail_with_fix(&self, cause: impl fmt::Display, fix: impl fmt::Display) {
-        self.set(Some(Problem {
-            check: self.name.to_owned(),
-            cause: describe_text(&cause.to_string()),
-            fix: fix.to_string(),
-        }));
+        self.fail_each([(cause, fix)]);
+    }
+
+    /// Reports a problem for each cause, with the check's default advice. The check passes if there is none.
+    pub fn record_causes(&self, causes: impl IntoIterator<Item = impl fmt::Display>) {
+        self.fail_each(causes.into_iter().map(|cause| (cause, self.fix)));
+    }
+
+    /// Reports a problem for each cause and its fix. The check passes if there is none.
+    pub fn fail_each(&self, problems: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) {
+        let mut problems = problems.into_iter().fuse();
+        let mut listed =
+            Vec::from_iter(problems.by_ref().take(MAX_LISTED).map(|(cause, fix)| self.problem(cause, fix)));
+        let more = problems.count();
+        if more > 0 {
+            listed.push(self.problem(format_args!("{more} more are not listed"), "fix the listed problems first"));
+        }
+        self.set(listed);
     }
 
     /// Fails the check without logging a warning, for a condition that is expected during startup.
     pub fn pending(&self, cause: impl fmt::Display) {
-        let problem = Some(Problem {
-            check: self.name.to_owned(),
-            cause: describe_text(&cause.to_string()),
-            fix: self.fix.to_owned(),
-        });
-        self.health.0.send_modify(|checks| drop(checks.insert(self.name, problem)));
+        let problem = self.problem(cause, self.fix);
+        self.health.0.send_modify(|checks| drop(checks.insert(self.name, vec![problem])));
+    }
+
+    fn problem(&self, cause: impl fmt::Display, fix: impl fmt::Display) -> Problem {
+        Problem::new(self.name, describe_text(&cause.to_string()), fix)
     }
 
     /// Whether the last report was a pass.
     pub fn passes(&self) -> bool {
         let checks = self.health.0.borrow();
-        checks.get(self.name).is_none_or(Option::is_none)
+        checks.get(self.name).is_none_or(Vec::is_empty)
     }
 
     /// Passes or fails the check according to the outcome of one round of work.
@@ -106,19 +107,21 @@ impl Check {
         }
     }
 
-    /// Sets the check's current problem, or clears it with `None`. Only changes are logged, so a caller may report every second.
-    fn set(&self, now: Option<Problem>) {
+    /// Sets the check's current problems. Only changes are logged, so a caller may report every second.
+    fn set(&self, now: Vec<Problem>) {
         let check = self.name;
         self.health.0.send_if_modified(|checks| {
-            let before = checks.insert(check, now.clone()).flatten();
-            match (&before, &now) {
-                (Some(_), None) => tracing::info!(check, "health check passes"),
-                (None, Some(Problem { cause, fix, .. })) => {
+            let known = checks.entry(check).or_default();
+            if known.is_empty() {
+                for Problem { cause, fix, .. } in &now {
                     tracing::warn!(check, cause, fix, "health check failed");
                 }
-                _ => {}
+            } else if now.is_empty() {
+                tracing::info!(check, "health check passes");
             }
-            before != now
+            let has_changed = *known != now;
+            *known = now;
+            has_changed
         });
     }
 }
@@ -143,6 +146,21 @@ mod tests {
         assert!(health.changed_from(&[]).now_or_never().is_some());
 
         again.pass();
-        assert_eq!(health.checks(), [("disk", None)]);
+        assert_eq!(health.checks(), [("disk", Vec::new())]);
+    }
+
+    #[test]
+    fn check_lists_each_of_its_first_problems_and_counts_the_rest() {
+        let health = Health::default();
+        let files = health.check("files", "correct it");
+        files.record_causes(0..25);
+        let problems = health.problems();
+        assert_eq!(problems[1], Problem::new("files", 1, "correct it"));
+        assert_eq!(
+            problems[MAX_LISTED..],
+            [Problem::new("files", "15 more are not listed", "fix the listed problems first")]
+        );
+        files.record_causes([""; 0]);
+        assert!(files.passes());
     }
 }

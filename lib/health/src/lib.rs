@@ -8,11 +8,15 @@
 mod backoff;
 mod check;
 mod clock;
+mod last_failure;
 mod probe;
+mod problem;
 mod supervise;
 mod wording;
 
 pub use backoff::Backoff;
-pub use check::{Check, Health, Problem};
+pub use check::{Check, Health};
 pub use clock::ClockSteps;
+pub use last_failure::LastFailure;
+pub use problem::{NODE_CONDITION, Problem};
 pub use wording::{describe, describe_chain, without_debug_text};

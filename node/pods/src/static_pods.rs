@@ -107,6 +107,6 @@ impl StaticPods {
             let name = spec::full_name(&pod);
             problems.push(format!("pod {name} was rejected: {}", rejection.message));
         }
-        if problems.is_empty() { self.check.pass() } else { self.check.fail(problems.join("; ")) }
+        self.check.record_causes(&problems);
     }
 }

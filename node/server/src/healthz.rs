@@ -38,18 +38,17 @@ pub async fn serve_healthz(port: u16, health: Health, stop: CancellationToken) -
     Ok(tokio::spawn(connections::serve(listener, router, stop)))
 }
 
-/// Builds the `/healthz` response: `ok`, or a line for each check that fails. With `?verbose` it also has a line for each check that
-/// passes.
+/// Builds the `/healthz` response: `ok`, or a line for each problem. With `?verbose` it also has a line for each check that passes.
 pub fn respond(health: &Health, uri: &Uri) -> (StatusCode, String) {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let verbose = parameters.any(|parameter| parameter.split('=').next() == Some("verbose"));
     let checks = health.checks();
-    let lines = checks.iter().filter_map(|(name, problem)| match problem {
-        Some(problem) => Some(format!("[-]{problem}\n")),
-        None => verbose.then(|| format!("[+]{name} ok\n")),
+    let lines = checks.iter().flat_map(|(name, problems)| {
+        let passed = (verbose && problems.is_empty()).then(|| format!("[+]{name} ok\n"));
+        problems.iter().map(|problem| format!("[-]{problem}\n")).chain(passed)
     });
     let text: String = lines.collect();
-    if checks.iter().any(|(_, problem)| problem.is_some()) {
+    if checks.iter().any(|(_, problems)| !problems.is_empty()) {
         (StatusCode::INTERNAL_SERVER_ERROR, text)
     } else if verbose {
         (StatusCode::OK, text + "healthz check passed\n")

@@ -40,7 +40,7 @@ pub fn is_unavailable(error: &anyhow::Error) -> bool {
 
 /// Whether the API has denied the caller a permission.
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
-    describe(error).contains("forbidden: User")
+    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 403))
 }
 
 #[cfg(test)]

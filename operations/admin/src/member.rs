@@ -103,7 +103,7 @@ async fn ask(client: &Client, request: Request<Vec<u8>>) -> Result<Members> {
     match client.request(request).await {
         Ok(members) => Ok(members),
         Err(error) if node::is_unavailable(&error) => bail!(error),
-        Err(kube::Error::Api(status)) if status.code == 404 => bail!(kube::Error::Api(status)),
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => bail!(kube::Error::Api(status)),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
         Err(error) => Err(error).context("the API does not respond"),
     }

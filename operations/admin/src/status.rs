@@ -13,11 +13,11 @@ mod settings;
 mod workloads;
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use health::Problem;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
 use serde::Serialize;
@@ -37,17 +37,21 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
     let mut problems = Problems::default();
     Local::ask(cluster, &mut problems).await;
-    problems.0.into_iter().map(|(_, problem)| problem).collect()
+    problems.0.into_iter().map(|(_, problem)| problem.to_string()).collect()
 }
 
-/// The problems that `xebec status` has found. Each is a pair of the name of whatever has the problem, such as a machine, and a text of the
-/// form `check: cause. Fix: …`. It is a set because two sources may report the same problem.
+/// The problems that `xebec status` has found, each with its subject, such as a machine. It is a set because two sources may report the
+/// same problem.
 #[derive(Default)]
-struct Problems(BTreeSet<(String, String)>);
+struct Problems(BTreeSet<(String, Problem)>);
 
 impl Problems {
-    fn add(&mut self, who: &str, problem: impl Display) {
-        self.0.insert((who.to_owned(), problem.to_string().replace('\n', " ")));
+    fn add(&mut self, subject: &str, problem: Problem) {
+        self.0.insert((subject.to_owned(), problem));
+    }
+
+    fn add_all(&mut self, subject: &str, problems: &[Problem]) {
+        self.0.extend(problems.iter().map(|problem| (subject.to_owned(), problem.clone())));
     }
 }
 
@@ -95,7 +99,8 @@ async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
 /// Fails unless the master is ready.
 pub async fn api(client: &Client) -> Result<()> {
     let readyz = masters::readyz(client).await?;
-    ensure!(readyz.is_ready, "the API is not ready: {}", readyz.problems.join("; "));
+    let lines = Vec::from_iter(readyz.problems.iter().map(Problem::to_string));
+    ensure!(readyz.is_ready, "the API is not ready: {}", lines.join("; "));
     Ok(())
 }
 
@@ -127,7 +132,7 @@ impl Status {
         }
         let Connection { client, server, detour, .. } = Connection::open(cluster).await?;
         if let Some(why) = detour {
-            status.problems.add("API", format_args!("{why}, so {server} was asked. Fix: {}", local.api_fix()));
+            status.problems.add("API", Problem::new("", format_args!("{why}, so {server} was asked"), local.api_fix()));
         }
         status.api.server = Some(format!("https://{server}"));
         match in_time(async { Ok(client.apiserver_version().await?) }).await {
@@ -140,7 +145,7 @@ impl Status {
                     _ => ("does not respond", &*local.api_fix()),
                 };
                 status.summary = format!("API: {state}");
-                status.problems.add("API", format_args!("{}. Fix: {fix}", describe(&error)));
+                status.problems.add("API", Problem::new("", describe(&error), fix));
             }
         }
         Ok((status, Some(client)))
@@ -164,14 +169,15 @@ impl Status {
         self.redundancy = self.masters.as_deref().and_then(redundancy::of);
         let problems = &mut self.problems;
         for (who, problem) in self.redundancy.iter().flat_map(|view| &view.problems) {
-            problems.add(who, problem);
+            problems.add(who, problem.clone());
         }
         match &self.masters {
             Some(masters) => masters::add_problems(masters, problems),
-            None => (readyz.iter().flat_map(|r| &r.problems)).for_each(|p| problems.add("API", p)),
+            None => problems.add_all("API", &readyz.map(|readyz| readyz.problems).unwrap_or_default()),
         }
         if let Some(nodes) = &self.nodes {
             nodes::add_problems(nodes, |name| local.has_problems_of_node(name), problems);
+            self.notes.extend(nodes::notes(nodes));
         }
     }
 
@@ -185,7 +191,7 @@ impl Status {
             } else if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 404) {
                 self.notes.push(format!("This API reports no {part}, as is usual for a test cluster."))
             } else {
-                self.problems.add("API", format_args!("{}. Fix: {FIX}", describe(&error)))
+                self.problems.add("API", Problem::new("", describe(&error), FIX))
             }
         };
         outcome.map_err(record).ok()

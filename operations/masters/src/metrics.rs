@@ -94,8 +94,8 @@ impl Metrics {
         }
         let name = "xebec_health_check";
         page.family(name, Gauge, "Whether a check of this master passes");
-        for (check, problem) in self.health.checks() {
-            page.series(name, &[("name", check)], problem.is_none().into(), None);
+        for (check, problems) in self.health.checks() {
+            page.series(name, &[("name", check)], problems.is_empty().into(), None);
         }
         let (name, alarms) = ("xebec_store_alarm", self.store.known_alarms());
         page.family(name, Gauge, "Whether any member has raised an alarm");

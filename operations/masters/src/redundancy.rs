@@ -84,7 +84,7 @@ impl Redundancy {
         }
         // A third member that has no vote yet is about to get one, or has a problem of its own.
         if all.voters == 2 && members.len() == 2 {
-            let two = problem(
+            let two = Problem::new(
                 "redundancy",
                 "the cluster has two voters, and stops when either fails",
                 "add a master; or a witness, if it has none",
@@ -112,20 +112,16 @@ impl Redundancy {
     }
 }
 
-fn problem(check: &str, cause: impl Into<String>, fix: &str) -> Problem {
-    Problem { check: check.to_owned(), cause: cause.into(), fix: fix.to_owned() }
-}
-
 /// Returns the problem of a member whose data diverged from the cluster's. It is reported until an operator deletes the directory
 /// `old_data`.
 fn diverged(old_data: &Path) -> Problem {
     let path = old_data.display();
-    problem(
+    Problem::new(
         "diverged",
         format!(
             "its data contradicted the cluster's and was replaced, so {path} may hold acknowledged writes that the cluster lacks"
         ),
-        &format!(
+        format!(
             "list and export them there with `xebec cluster diff {path}`, apply those that you need, and then delete that directory"
         ),
     )
@@ -133,10 +129,10 @@ fn diverged(old_data: &Path) -> Problem {
 
 /// Returns the problem of a member whose disk lacks `missing_bytes` for a snapshot from the leader.
 pub(crate) fn lacks_space(missing_bytes: u64) -> Problem {
-    problem(
+    Problem::new(
         "space",
         "it waits for disk space to take the leader's data",
-        &format!("free at least {} MiB more on the disk of its data directory", missing_bytes.div_ceil(1 << 20)),
+        format!("free at least {} MiB more on the disk of its data directory", missing_bytes.div_ceil(1 << 20)),
     )
 }
 
@@ -147,37 +143,37 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
     Some(if member.responds && member.missing_bytes > 0 {
         lacks_space(member.missing_bytes)
     } else if let Some(repair) = unfinished {
-        problem(
+        Problem::new(
             "repair",
             format!("it is replacing its data, because {}", repair.cause),
             "keep all members running until it has finished; without a healthy majority, see docs/disaster-recovery.md",
         )
     } else if !member.responds {
-        problem(
+        Problem::new(
             PEER,
             "its member of the store cannot be reached",
             "start it, and open the peer port between all members",
         )
     } else if let Some(hung) = member.disk_hung {
-        problem(
+        Problem::new(
             "disk-hung",
             format!("its disk has not finished a sync for {} s", hung.as_secs()),
             "check that disk and the kernel log, and stop no other master meanwhile",
         )
     } else if member.damaged {
-        problem(
+        Problem::new(
             "damaged",
             "a part of its data is unreadable; it votes, but may serve nothing",
             "keep all members running, so that it can repair itself; without a healthy majority, see docs/disaster-recovery.md",
         )
     } else if member.hash_mismatch {
-        problem(
+        Problem::new(
             "hash",
             "its data differs from another member's, and no majority shows which is right",
             "start all members; if it stays, run `xebec member remove` for the one that you distrust, and rejoin it. No new master gets data until then",
         )
     } else if member.lag >= MAX_LAG {
-        problem(
+        Problem::new(
             "lag",
             format!("it is {} entries and {} s behind", member.lag_entries, member.lag.as_secs()),
             "wait; if it does not catch up, give it a faster disk or link. If all members are behind, check the MTU of the links between them",
@@ -188,7 +184,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
             "keep members within {} ms of each other, and remove --election-timeout if it is set",
             MAX_ROUND_TRIP.as_millis()
         );
-        problem("distance", format!("a round trip to it takes {} ms", round_trip.as_millis()), &fix)
+        Problem::new("distance", format!("a round trip to it takes {} ms", round_trip.as_millis()), fix)
     } else {
         return None;
     })

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::row::{Level, Row, key};
 
-pub use node::problems as node_problems;
+pub use node::{is_known_condition as is_known_node_condition, problems as node_problems};
 pub use pod::usage as pod_usage;
 
 pub struct Kind {

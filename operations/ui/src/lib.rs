@@ -18,7 +18,7 @@ mod server;
 mod sources;
 mod view;
 
-pub use kinds::node_problems;
+pub use kinds::{is_known_node_condition, node_problems};
 pub use redact::{KnownSecrets, redact};
 pub use report::{pod_logs, sections};
 pub use row::{Level, Row, Rows};

@@ -72,11 +72,7 @@ pub(super) async fn run(client: kube::Client, health: health::Health, pods: Arc<
                 tracing::info!(%error, pod = spec::full_name(pod), "failed to {verb} a mirror pod");
             }
         }
-        if problems.is_empty() {
-            check.pass()
-        } else {
-            check.fail(problems.join("; "))
-        }
+        check.record_causes(&problems);
         tokio::select! {
             _ = workers.changed() => {}
             _ = seen.changed() => {}

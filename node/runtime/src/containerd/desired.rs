@@ -50,7 +50,7 @@ impl Containerd {
                 Err(error) => problems.push(format!("{} is left out: {error}", path.display())),
             }
         }
-        report(&self.config_check, &problems);
+        self.config_check.record_causes(&problems);
         let handlers = handlers::names(&mut config);
         // Pods that should be in a sandboxed runtime must not run under runc instead.
         let section = table_at(&mut config, &["plugins", CRI_PLUGIN, "containerd"]);
@@ -77,13 +77,6 @@ impl Containerd {
         if let Err(error) = registries.write(&self.paths) {
             problems.push(format!("cannot apply {file}: {error}"));
         }
-        report(&self.registries_check, &problems);
-    }
-}
-
-fn report(check: &Check, problems: &[String]) {
-    match problems {
-        [] => check.pass(),
-        _ => check.fail(problems.join("; ")),
+        self.registries_check.record_causes(&problems);
     }
 }

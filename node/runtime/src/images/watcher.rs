@@ -46,10 +46,8 @@ pub async fn watch(config: ImagesConfig, cri: Cri, check: Check, archives_check:
             continue;
         }
         check.record(&outcome);
-        match images.importer.problems().join("; ").as_str() {
-            "" => archives_check.pass(),
-            problems => archives_check.fail(format!("in {}: {problems}", config.archives().display())),
-        }
+        let in_folder = |problem| format!("in {}: {problem}", config.archives().display());
+        archives_check.record_causes(images.importer.problems().into_iter().map(in_folder));
         let announced = timeout(PERIOD, next_archives(folder.as_ref())).await;
         complete = announced.unwrap_or_default();
     }

@@ -55,8 +55,8 @@ pub(super) async fn probes() -> Response {
 
 /// Handles `GET /metrics/slis`. Each scrape records the current result of every health check, as a request to `/healthz` would.
 pub(super) async fn slis(State(context): State<Context>) -> Response {
-    for (name, problem) in context.deps.config.health.checks() {
-        HEALTH_CHECKS.record(name, "healthz", problem.is_none());
+    for (name, problems) in context.deps.config.health.checks() {
+        HEALTH_CHECKS.record(name, "healthz", problems.is_empty());
     }
     respond(Ok(HEALTH_CHECKS.page().finish()))
 }

@@ -1,5 +1,6 @@
 //! Derives the status of the continuous backup from the masters' reports. It does no I/O.
 
+use health::Problem;
 use masters::backups::continuous::Status;
 
 use super::Problems;
@@ -31,14 +32,14 @@ pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
     };
     if let Some(lag) = lag_seconds.filter(|lag| *lag > MAX_LAG_SECONDS) {
         let fix = format!("check the leader's connection to {location}");
-        problems
-            .add("continuous backup", format_args!("the changes of the last {lag:.0}s are not backed up. Fix: {fix}"));
+        let cause = format!("the changes of the last {lag:.0}s are not backed up");
+        problems.add("continuous backup", Problem::new("", cause, fix));
     }
     for master in masters.iter().filter(|master| master.report.is_ok()) {
         if reported(master).is_none_or(|status| status.location != *location) {
             let fix = "give all masters the same --continuous-backup flags";
-            let problem = format!("no change reaches {location} while {} leads. Fix: {fix}", master.member.name);
-            problems.add("continuous backup", problem);
+            let cause = format!("no change reaches {location} while {} leads", master.member.name);
+            problems.add("continuous backup", Problem::new("", cause, fix));
         }
     }
 }

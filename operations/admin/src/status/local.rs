@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use health::Problem;
 use machine::health_socket::{self, Report};
 use machine::service::{Service, State};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -42,14 +43,13 @@ impl Local {
             Some(Report { name, master, node }) => {
                 let member = if is_witness { "witness" } else { "master" };
                 for (role, found) in [(member, master), ("node", node)] {
-                    let who = format!("{role} {name}");
-                    found.iter().flatten().for_each(|p| problems.add(&who, p));
+                    problems.add_all(&format!("{role} {name}"), found.as_deref().unwrap_or_default());
                 }
             }
             // With a kubeconfig the question is about its cluster, of which this machine need not be part.
             None if is_agent && cluster.named_kubeconfig().is_none() => add_healthz(problems).await,
             None if is_witness && cluster.named_kubeconfig().is_none() => {
-                problems.add("this witness", format!("it does not respond. Fix: {}", Service::WITNESS.where_to_look()))
+                problems.add("this witness", Problem::new("", "it does not respond", Service::WITNESS.where_to_look()))
             }
             None => {}
         }
@@ -110,24 +110,22 @@ fn add_exit(service: Service, problems: &mut Problems) {
     let mut lines = Vec::from_iter(log.lines().rev().filter(|line| !line.is_empty()).take(LOG_LINES));
     lines.reverse();
     lines.dedup();
-    let fix = service.where_to_look();
-    problems.add(&service.name(), format_args!("{what}, and its log ends with {:?}. Fix: {fix}", lines.join(" ")));
+    let cause = format!("{what}, and its log ends with {:?}", lines.join(" "));
+    problems.add(&service.name(), Problem::new("", cause, service.where_to_look()));
 }
 
 /// Adds the problems that the agent's `/healthz` reports. That endpoint also responds to users who are not root, and exists in older
 /// versions.
 async fn add_healthz(problems: &mut Problems) {
     let response = tokio::time::timeout(TIMEOUT, healthz()).await;
+    let unnamed = |cause: &str| Problem::new("", cause, Service::AGENT.where_to_look());
     match response.context("timed out").flatten() {
         Ok(response) => {
-            let failed = response.lines().filter_map(|line| line.strip_prefix("[-]"));
-            failed.for_each(|problem| problems.add("this node", problem));
+            for line in response.lines().filter_map(|line| line.strip_prefix("[-]")) {
+                problems.add("this node", Problem::decode(line).unwrap_or_else(|| unnamed(line)));
+            }
         }
-        Err(error) => {
-            let fix = Service::AGENT.where_to_look();
-            let problem = format!("its agent does not respond: {error:#}. Fix: {fix}");
-            problems.add("this node", problem);
-        }
+        Err(error) => problems.add("this node", unnamed(&format!("its agent does not respond: {error:#}"))),
     }
 }
 

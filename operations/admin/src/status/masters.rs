@@ -7,6 +7,7 @@ use api_machinery::human_duration;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use futures::future::join_all;
+use health::Problem;
 use jiff::Timestamp;
 use kube::Client;
 
@@ -20,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Readyz {
     pub is_ready: bool,
-    /// The master's problems as `check: cause. Fix: …`, including those of checks that leave the master ready.
-    pub problems: Vec<String>,
+    /// The master's problems, including those of checks that leave the master ready.
+    pub problems: Vec<Problem>,
 }
 
 pub async fn readyz(client: &Client) -> Result<Readyz> {
@@ -36,11 +37,13 @@ pub async fn readyz(client: &Client) -> Result<Readyz> {
     Ok(Readyz { is_ready: status.is_success(), problems })
 }
 
-fn failed_checks(body: &str) -> Vec<String> {
+fn failed_checks(body: &str) -> Vec<Problem> {
     let failed = |line: &str| {
         let line = line.strip_prefix("[-]").or(line.strip_prefix("[!]"))?;
         let (check, rest) = line.split_once(' ')?;
-        Some(format!("{check}: {}", rest.split_once(": ")?.1))
+        let (_, reason) = rest.split_once(": ")?;
+        let withheld = || Problem::new(check, reason, "run `xebec status` as an administrator");
+        Some(Problem::decode(&format!("{check}: {reason}")).unwrap_or_else(withheld))
     };
     body.lines().filter_map(failed).collect()
 }
@@ -123,12 +126,10 @@ pub(super) fn quota_warning(masters: &[Master]) -> Option<String> {
 pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
     masters.iter().for_each(|master| master.add_problems(problems));
     super::backup::add_problems(masters, problems);
-    for difference in differences(masters) {
-        problems.add("masters", difference);
-    }
+    problems.add_all("masters", &differences(masters));
 }
 
-pub(super) fn differences(masters: &[Master]) -> Vec<String> {
+pub(super) fn differences(masters: &[Master]) -> Vec<Problem> {
     let digests = masters.iter().filter_map(|master| {
         let (own, _) = master.report.as_ref().ok()?;
         Some((master.member.name.as_str(), own.settings.as_ref()?))
@@ -147,7 +148,7 @@ impl Master {
         let role = if self.member.witness { "witness" } else { "master" };
         let who = format!("{role} {}", if name.is_empty() { id } else { name });
         if let Some(reported) = &self.member.problems {
-            return reported.iter().for_each(|p| problems.add(&who, p));
+            return problems.add_all(&who, reported);
         }
         let (own, readyz) = match &self.report {
             Ok(report) => report,
@@ -157,13 +158,13 @@ impl Master {
                     "run `xebec status` on it; if it is permanently lost, run `xebec member remove {id}` while a majority of the \
                      masters runs, or else see docs/disaster-recovery.md"
                 );
-                return problems.add(&who, format_args!("does not respond: {cause}. Fix: {fix}"));
+                return problems.add(&who, Problem::new("", format_args!("does not respond: {cause}"), fix));
             }
         };
-        readyz.problems.iter().for_each(|p| problems.add(&who, p));
+        problems.add_all(&who, &readyz.problems);
         if let Some(error) = own.snapshots.as_ref().and_then(|s| s.error.as_ref()) {
             let fix = "fix the cause; the snapshot is retried within five minutes";
-            let problem = format!("snapshots: the last snapshot of {name} failed: {error}. Fix: {fix}");
+            let problem = Problem::new("snapshots", format_args!("the last snapshot of {name} failed: {error}"), fix);
             problems.add(&who, problem);
         }
     }
@@ -171,13 +172,19 @@ impl Master {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
-    fn readyz_failures_and_warnings_are_extracted_as_lines_of_check_cause_and_fix() {
+    fn readyz_failures_and_warnings_are_extracted_as_check_cause_and_fix() {
         let body = "[+]ping ok\n[-]etcd failed: no quorum: 1 of 3. Fix: start them\n\
-                    [!]node-agent warning: it ended. Fix: wait\nreadyz check failed\n";
+                    [!]node-agent warning: it ended. Fix: wait\n[!]addons warning: reason withheld\nreadyz check failed\n";
         assert_eq!(
-            super::failed_checks(body),
-            ["etcd: no quorum: 1 of 3. Fix: start them", "node-agent: it ended. Fix: wait"]
+            failed_checks(body),
+            [
+                Problem::new("etcd", "no quorum: 1 of 3", "start them"),
+                Problem::new("node-agent", "it ended", "wait"),
+                Problem::new("addons", "reason withheld", "run `xebec status` as an administrator")
+            ]
         );
     }
 }

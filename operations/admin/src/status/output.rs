@@ -3,6 +3,7 @@
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use features::KubernetesVersion;
+use health::Problem;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -69,7 +70,10 @@ impl Status {
 
     /// Returns the status as JSON, with the fields that docs/troubleshooting.md lists. A part that could not be read is null.
     pub fn json(&self) -> Value {
-        let problems = self.problems.0.iter().map(|(source, message)| json!({"source": source, "message": message}));
+        let problems = self.problems.0.iter().map(|(source, problem)| {
+            let Problem { check, cause, fix } = problem;
+            json!({"source": source, "check": check, "cause": cause, "fix": fix, "message": problem.to_string()})
+        });
         let workloads = self.workloads.iter().map(|row| {
             json!({"kind": row.kind, "namespace": row.namespace, "name": row.name, "status": row.status, "message": row.why})
         });

@@ -28,7 +28,7 @@ pub async fn all(cluster: &ClusterAccess, connection: &Connection, namespace: Op
     let differences = masters.as_deref().map(masters::differences).unwrap_or_default();
     if !differences.is_empty() {
         let settings = Row::new("Settings", "masters").status(Level::Warning, "Differ");
-        rows.push(settings.why(differences.join("\n")));
+        rows.push(settings.why(Vec::from_iter(differences.iter().map(ToString::to_string)).join("\n")));
     }
     let redundancy = masters.as_deref().ok().and_then(super::redundancy::of);
     if let Some(view) = redundancy.filter(|view| !view.problems.is_empty()) {
@@ -63,7 +63,7 @@ fn of_master(master: &Master) -> Vec<Row> {
     let Master { member, report, .. } = master;
     let mut problems = Problems::default();
     master.add_problems(&mut problems);
-    let problems: Vec<_> = problems.0.iter().map(|(_, problem)| problem.as_str()).collect();
+    let problems: Vec<_> = problems.0.iter().map(|(_, problem)| problem.to_string()).collect();
     let level = match report {
         _ if problems.is_empty() => Level::Ok,
         Ok((_, readyz)) if readyz.is_ready => Level::Warning,

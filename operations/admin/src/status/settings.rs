@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use health::Problem;
+
 /// Returns a problem for each setting that differs between masters. Each master is given by its name and the digests of its settings, keyed
 /// by flag.
-pub(super) fn differences(masters: &[(&str, &BTreeMap<String, String>)]) -> Vec<String> {
+pub(super) fn differences(masters: &[(&str, &BTreeMap<String, String>)]) -> Vec<Problem> {
     let flags: BTreeSet<&String> = masters.iter().flat_map(|(_, digests)| digests.keys()).collect();
     let difference = |flag: &String| {
         let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -14,7 +16,8 @@ pub(super) fn differences(masters: &[(&str, &BTreeMap<String, String>)]) -> Vec<
         }
         let groups: Vec<_> = groups.iter().map(|(digest, names)| format!("{digest} on {}", names.join(", "))).collect();
         let fix = "give all masters the same flags and files, and restart those whose flags change";
-        (groups.len() > 1).then(|| format!("settings: they differ in {flag} ({}). Fix: {fix}", groups.join("; ")))
+        (groups.len() > 1)
+            .then(|| Problem::new("settings", format!("they differ in {flag} ({})", groups.join("; ")), fix))
     };
     flags.into_iter().filter_map(difference).collect()
 }

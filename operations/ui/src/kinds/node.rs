@@ -1,19 +1,22 @@
 //! Builds the table row of a Node for the web page, with the problems that the Node's conditions show.
 
 use api_machinery::ObjectExt;
+use health::{NODE_CONDITION, Problem};
 use serde_json::Value;
 
 use super::{condition, quantity};
 use crate::row::{Level, Row};
 
-/// The Node conditions that indicate a problem when their status is `True`, each with advice on how to fix it.
-const BAD_WHEN_TRUE: [(&str, &str); 5] = [
+/// Kubernetes' own Node conditions that indicate a problem when their status is `True`, each with advice on how to fix it.
+const BAD_WHEN_TRUE: [(&str, &str); 4] = [
     ("DiskPressure", "free space on the disk of its data directory"),
     ("MemoryPressure", "move pods to other nodes, or limit their memory"),
     ("PIDPressure", "find the pod that starts too many processes"),
     ("NetworkUnavailable", "run `xebec status` on it"),
-    ("PodNetworkDegraded", "check the firewalls between the nodes, and run `xebec status` on this one"),
 ];
+/// The only condition in which an agent before 0.6 reports a failing check while it is Ready.
+const DEGRADED: (&str, &str) =
+    ("PodNetworkDegraded", "check the firewalls between the nodes, and run `xebec status` on this one");
 const NOT_READY_FIX: &str = "check that the machine is up and reaches a master, and run `xebec status` on it";
 
 pub fn describe(row: Row, node: &Value) -> Row {
@@ -25,7 +28,7 @@ pub fn describe(row: Row, node: &Value) -> Row {
         Some(_) => row.status(Level::Ok, "Ready"),
     };
     let info = |field: &str| status.text(&["nodeInfo", field]);
-    row.why(problems.join("; "))
+    row.why(Vec::from_iter(problems.iter().map(Problem::to_string)).join("\n"))
         .with("address", status["addresses"][0].text(&["address"]))
         .with("version", info("kubeletVersion"))
         .with("system", info("osImage"))
@@ -41,27 +44,40 @@ pub fn usage(row: Row, metrics: &Value) -> Row {
         .with("memoryUsed", quantity(&metrics["usage"]["memory"]))
 }
 
-/// Returns the node's problems as lines of the form `check: cause. Fix: …`.
-pub fn problems(node: &Value) -> Vec<String> {
-    let with_fix = |kind: &str, message: &str, fix: &str| {
-        if message.contains("Fix: ") {
-            // An agent's checks, which name themselves.
-            message.to_owned()
-        } else if message.is_empty() {
-            format!("{kind}. Fix: {fix}")
-        } else {
-            format!("{kind}: {}. Fix: {fix}", message.trim_end_matches('.'))
-        }
+/// Returns whether [`problems`] takes the Node condition of this type into account.
+pub fn is_known_condition(kind: &str) -> bool {
+    ["Ready", NODE_CONDITION, DEGRADED.0].contains(&kind) || BAD_WHEN_TRUE.iter().any(|(known, _)| *known == kind)
+}
+
+/// Returns the problems that the Node's conditions show.
+pub fn problems(node: &Value) -> Vec<Problem> {
+    let problem = |kind: &str, message: &str, fix: &str| {
+        let cause = if message.is_empty() { "the condition has no message" } else { message.trim_end_matches('.') };
+        Problem::decode(message).unwrap_or_else(|| Problem::new(kind, cause, fix))
     };
+    let mut problems = failing_checks(node);
+    let degraded = problems.is_empty().then_some(DEGRADED);
     let ready = |status: &str| condition(node, "Ready", status);
-    let trouble = match ready("True") {
-        Some(message) => message.contains("Fix: ").then_some(message),
-        None => ready("False").or(ready("Unknown")).or(Some("it has reported no status")),
-    };
-    let trouble = trouble.map(|message| with_fix("NotReady", message, NOT_READY_FIX));
-    let others =
-        BAD_WHEN_TRUE.iter().filter_map(|(kind, fix)| Some(with_fix(kind, condition(node, kind, "True")?, fix)));
-    trouble.into_iter().chain(others).collect()
+    if ready("True").is_none() {
+        let message = ready("False").or(ready("Unknown")).unwrap_or("it has reported no status");
+        // The message repeats the checks that a Ready node must pass.
+        if !problems.iter().any(|known| message.contains(&known.to_string())) {
+            problems.push(problem("NotReady", message, NOT_READY_FIX));
+        }
+    }
+    let others = BAD_WHEN_TRUE.into_iter().chain(degraded);
+    problems.extend(others.filter_map(|(kind, fix)| Some(problem(kind, condition(node, kind, "True")?, fix))));
+    problems
+}
+
+/// Returns the problems that the agent has published with its last status. Those of a silent agent are outdated, and so are those that an
+/// older agent or a kubelet has left on the Node.
+fn failing_checks(node: &Value) -> Vec<Problem> {
+    let find = |kind: &str| node.list(&["status", "conditions"]).iter().find(|one| one["type"] == kind);
+    let current = find(NODE_CONDITION).zip(find("Ready")).filter(|(checks, ready)| {
+        ready["status"] != "Unknown" && checks["lastHeartbeatTime"] == ready["lastHeartbeatTime"]
+    });
+    current.map_or("", |(checks, _)| checks.text(&["message"])).lines().filter_map(Problem::decode).collect()
 }
 
 #[cfg(test)]
@@ -70,21 +86,39 @@ mod tests {
 
     use super::*;
 
+    const READY: (&str, &str, &str) = ("Ready", "True", "all is well");
+    const DNS: &str = "dns: down. Fix: wait";
+
+    fn node(conditions: &[(&str, &str, &str)]) -> Value {
+        let json = |(kind, status, message): &_| json!({"type": kind, "status": status, "message": message});
+        json!({"status": {"conditions": Vec::from_iter(conditions.iter().map(json))}})
+    }
+
+    fn of(conditions: &[(&str, &str, &str)]) -> Vec<String> {
+        problems(&node(conditions)).iter().map(Problem::to_string).collect()
+    }
+
     #[test]
     fn web_ui_shows_every_node_problem_with_a_cause_and_a_fix() {
-        let of = |conditions: &[(&str, &str, &str)]| {
-            let json = |(kind, status, message): &_| json!({"type": kind, "status": status, "message": message});
-            let conditions: Vec<_> = conditions.iter().map(json).collect();
-            problems(&json!({"status": {"conditions": conditions}}))
-        };
-        let (ready, dns) = (("Ready", "True", "all is well"), "dns: down. Fix: wait");
-        assert_eq!(of(&[ready, ("DiskPressure", "False", "enough")]), [""; 0]);
-        assert_eq!(of(&[("Ready", "False", dns)]), [dns]);
-        assert_eq!(of(&[("Ready", "True", dns)]), [dns]);
+        assert_eq!(of(&[READY, ("DiskPressure", "False", "enough")]), [""; 0]);
+        assert_eq!(of(&[("Ready", "False", DNS)]), [DNS]);
         assert_eq!(of(&[("Ready", "Unknown", "Silent.")]), [format!("NotReady: Silent. Fix: {NOT_READY_FIX}")]);
         assert!(of(&[])[0].starts_with("NotReady: it has reported no status. Fix: "));
-        assert!(of(&[ready, ("DiskPressure", "True", "full")])[0].starts_with("DiskPressure: full. Fix: "));
-        let degraded = of(&[ready, ("PodNetworkDegraded", "True", "node n2 does not answer")]);
+        assert!(of(&[READY, ("DiskPressure", "True", "full")])[0].starts_with("DiskPressure: full. Fix: "));
+        let degraded = of(&[READY, ("PodNetworkDegraded", "True", "node n2 does not answer")]);
         assert!(degraded[0].starts_with("PodNetworkDegraded: node n2 does not answer. Fix: "));
+    }
+
+    #[test]
+    fn any_check_that_the_agent_has_published_is_shown_once_while_it_is_current() {
+        let lines = [DNS, "a-new-check: broken. Fix: repair it"];
+        let message = lines.join("\n");
+        let checks = (NODE_CONDITION, "True", message.as_str());
+        assert_eq!(of(&[READY, checks]), lines);
+        assert_eq!(of(&[("Ready", "False", DNS), checks]), lines);
+        assert_eq!(of(&[("Ready", "Unknown", "Silent"), checks]).len(), 1);
+        let mut rolled_back = node(&[READY, checks]);
+        rolled_back["status"]["conditions"][0]["lastHeartbeatTime"] = json!("2027-01-01T00:00:00Z");
+        assert_eq!(problems(&rolled_back), []);
     }
 }

@@ -62,7 +62,7 @@ impl Dispatcher {
         let took = started.elapsed();
         let call = WebhookCall { name: &webhook.name, step: self.step, operation: write.operation.as_str() };
         if matches!(outcome, Ok(_) | Err(Failure::Denied(_))) {
-            *webhook.last_failure.lock() = None;
+            webhook.last_failure.clear();
         }
         match outcome {
             Ok(value) => {

@@ -10,10 +10,10 @@ use std::time::Duration;
 use api_client::{AdminKind, Memoized, ObjectReader};
 use api_machinery::ObjectExt;
 use features::Features;
+use health::LastFailure;
 use serde_json::Value;
 use validation::ExpressionCompiler;
 
-use super::failing::LastFailure;
 use super::review::ReviewVersion;
 use crate::interfaces::Attributes;
 use crate::plugins::expression::Conditions;

@@ -23,7 +23,7 @@ const SHUTDOWN: &str = "shutdown";
 /// displayed. They are shared by all masters or do not affect requests, and must not make a load balancer drop every master.
 const NOT_READY_ON: [&str; 6] = [ETCD, INFORMER_SYNC, "disk", "watch-cache", "custom-resources", SHUTDOWN];
 
-type Checks = Vec<(&'static str, Option<Problem>)>;
+type Checks = Vec<(&'static str, Vec<Problem>)>;
 
 pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
     let mut path = cx.info.path.trim_matches('/').split('/');
@@ -31,13 +31,12 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     let checks = checks(core);
     if !rest.is_empty() {
         let found = checks.iter().find(|(name, _)| *name == rest);
-        return Ok(match &found.ok_or_else(Status::no_such_path)?.1 {
-            None => Response::text(StatusCode::OK, "ok"),
-            Some(problem) => Response::text(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("internal server error: {}\n", reason(problem)),
-            ),
-        });
+        let (_, problems) = found.ok_or_else(Status::no_such_path)?;
+        if problems.is_empty() {
+            return Ok(Response::text(StatusCode::OK, "ok"));
+        }
+        let reasons = Vec::from_iter(problems.iter().map(reason)).join("\n");
+        return Ok(Response::text(StatusCode::INTERNAL_SERVER_ERROR, format!("internal server error: {reasons}\n")));
     }
     let query: Vec<_> = query_pairs(&cx.raw_query).collect();
     let is_excluded = |name: &str| query.iter().any(|(k, v)| k == "exclude" && v == name);
@@ -61,10 +60,10 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
 /// because no kubelet probes those endpoints on a master.
 pub(super) fn slis(core: &Core) -> Page {
     let results = &core.metrics.health_checks;
-    for (name, problem) in checks(core) {
+    for (name, problems) in checks(core) {
         for endpoint in ["healthz", "livez", "readyz"] {
             if belongs(name, endpoint) {
-                results.record(name, endpoint, problem.is_none());
+                results.record(name, endpoint, problems.is_empty());
             }
         }
     }
@@ -80,23 +79,19 @@ fn belongs(check: &str, endpoint: &str) -> bool {
 }
 
 fn checks(core: &Core) -> Checks {
-    let shutdown = core.stopping().then(|| Problem {
-        check: SHUTDOWN.to_owned(),
-        cause: "the master is shutting down".to_owned(),
-        fix: "use another master".to_owned(),
-    });
-    let mut checks: Checks = ALWAYS.map(|name| (name, None)).into();
+    let shutdown = core.stopping().then(|| Problem::new(SHUTDOWN, "the master is shutting down", "use another master"));
+    let mut checks: Checks = ALWAYS.map(|name| (name, Vec::new())).into();
     checks.extend(core.health.checks());
-    checks.push((SHUTDOWN, shutdown));
+    checks.push((SHUTDOWN, Vec::from_iter(shutdown)));
     checks
 }
 
 fn reason(problem: &Problem) -> String {
-    format!("{}. Fix: {}", problem.cause, problem.fix).replace('\n', " ")
+    format!("{}. Fix: {}", problem.cause, problem.fix)
 }
 
-/// Returns whether the health `endpoint` passes, and a report with one line for each of its checks. Checks for which `is_excluded` is true
-/// count as passing. The reason for a failure is shown only if `may_see` is true for the check.
+/// Returns whether the health `endpoint` passes, and a report with a line for each passing check and each problem. Checks for which
+/// `is_excluded` is true count as passing. The reason for a failure is shown only if `may_see` is true for the check.
 fn summary(
     endpoint: &str,
     checks: &Checks,
@@ -104,18 +99,21 @@ fn summary(
     may_see: impl Fn(&str) -> bool,
 ) -> (bool, String) {
     let (mut passed, mut lines) = (true, String::new());
-    for (name, problem) in checks.iter().filter(|(name, _)| belongs(name, endpoint)) {
-        let shown = |problem: &Problem| {
-            if may_see(name) { reason(problem) } else { "reason withheld".to_owned() }
+    for (name, problems) in checks.iter().filter(|(name, _)| belongs(name, endpoint)) {
+        let failures = |mark: char, word: &str| {
+            let reasons =
+                if may_see(name) { problems.iter().map(reason).collect() } else { vec!["reason withheld".to_owned()] };
+            Vec::from_iter(reasons.iter().map(|reason| format!("[{mark}]{name} {word}: {reason}\n"))).concat()
         };
-        lines += &match problem {
-            _ if is_excluded(name) => format!("[+]{name} excluded: ok\n"),
-            None => format!("[+]{name} ok\n"),
-            Some(problem) if NOT_READY_ON.contains(name) => {
-                passed = false;
-                format!("[-]{name} failed: {}\n", shown(problem))
-            }
-            Some(problem) => format!("[!]{name} warning: {}\n", shown(problem)),
+        lines += &if is_excluded(name) {
+            format!("[+]{name} excluded: ok\n")
+        } else if problems.is_empty() {
+            format!("[+]{name} ok\n")
+        } else if NOT_READY_ON.contains(name) {
+            passed = false;
+            failures('-', "failed")
+        } else {
+            failures('!', "warning")
         };
     }
     (passed, lines)
@@ -142,9 +140,7 @@ mod tests {
             ("livez", "disk", true, true, ""),
         ];
         for (endpoint, name, may_see, passes, line) in table {
-            let problem =
-                Problem { check: name.to_owned(), cause: "it\nbroke".to_owned(), fix: "repair it".to_owned() };
-            let checks = vec![("ping", None), (name, Some(problem))];
+            let checks = vec![("ping", Vec::new()), (name, vec![Problem::new(name, "it\nbroke", "repair it")])];
             assert_eq!(
                 summary(endpoint, &checks, |name| name == "watch-cache", |_| may_see),
                 (passes, format!("[+]ping ok\n{line}")),
