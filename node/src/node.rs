@@ -5,6 +5,7 @@
 mod disk;
 mod heartbeat;
 pub(crate) mod kernel_settings;
+mod lasting;
 mod lease;
 mod readiness;
 mod registration;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corev1_helpers::is_node_status_ready;
-use health::Problem;
+use health::{NODE_CONDITION, Problem};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::jiff;
@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::disk::shortage_at;
+use super::lasting::Lasting;
 use super::readiness::Grace;
 use super::registration::Registration;
 use super::status::{LocalState, RuntimeView, events};
@@ -67,6 +68,7 @@ struct Memory {
     written: Option<(NodeStatus, Instant)>,
     runtime: RuntimeView,
     grace: Grace,
+    lasting: Lasting,
     write_fails: bool,
     is_cordoned: bool,
 }
@@ -85,6 +87,7 @@ impl Heartbeat {
                 devices: self.devices.borrow_and_update().clone(),
                 volume_bytes: *self.volume_bytes.borrow_and_update(),
                 is_shutting_down: *shutdown.borrow_and_update(),
+                problems: memory.lasting.update(&problems, Instant::now()).to_vec(),
             };
             let node = self.registration.borrow_and_update().node();
             let settled = match node {
@@ -234,6 +237,12 @@ fn patch(status: &NodeStatus, stored: &NodeStatus) -> Value {
     if let Some(addresses) = patch.get_mut("addresses").and_then(Value::as_array_mut) {
         addresses.push(json!({"$patch": "replace"}));
     }
+    if status::lists_problems(stored)
+        && !status::lists_problems(status)
+        && let Some(conditions) = patch.get_mut("conditions").and_then(Value::as_array_mut)
+    {
+        conditions.push(json!({"type": NODE_CONDITION, "$patch": "delete"}));
+    }
     for (name, amount) in status::extended_changes(status, stored) {
         patch["allocatable"][name] = json!(amount);
     }
@@ -264,5 +273,15 @@ mod tests {
             "runtimeHandlers": null, "features": null,
         });
         assert_eq!(patch(&own, &stored), expected);
+    }
+
+    #[test]
+    fn node_status_patch_removes_the_condition_of_problems_that_are_gone() {
+        let status = |conditions| serde_json::from_value::<NodeStatus>(json!({"conditions": conditions})).unwrap();
+        let healthy = status(json!([]));
+        let failing = status(json!([{"type": NODE_CONDITION, "status": "True"}]));
+        assert!(!status::is_stored(&healthy, &failing));
+        assert_eq!(patch(&healthy, &failing)["conditions"], json!([{"type": NODE_CONDITION, "$patch": "delete"}]));
+        assert_eq!(patch(&failing, &failing)["conditions"], json!(failing.conditions));
     }
 }

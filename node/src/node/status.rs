@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corev1_helpers::quantity::value;
 use features::{Features, Gate, KubernetesVersion};
+use health::{NODE_CONDITION, Problem};
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
@@ -49,6 +50,8 @@ pub(super) struct LocalState {
     /// The bytes that local volumes have reserved on the data directory's filesystem.
     pub(super) volume_bytes: u64,
     pub(super) is_shutting_down: bool,
+    /// The lasting problems of all health checks, whether or not they affect readiness.
+    pub(super) problems: Vec<Problem>,
 }
 
 /// The container runtime's state as it reports it.
@@ -248,11 +251,16 @@ pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
         devices.all(|(name, count)| stored.as_ref().and_then(|all| all.get(name)).map(value) == Some(value(count)))
     };
     own.conditions.iter().flatten().all(has_condition)
+        && lists_problems(own) == lists_problems(stored)
         && own.addresses.iter().flatten().all(has_address)
         && identity(own) == identity(stored)
         && extended_changes(own, stored).is_empty()
         && has_devices(&own.capacity, &stored.capacity)
         && has_devices(&own.allocatable, &stored.allocatable)
+}
+
+pub(super) fn lists_problems(status: &NodeStatus) -> bool {
+    status.conditions.iter().flatten().any(|condition| condition.type_ == NODE_CONDITION)
 }
 
 /// Returns the changes that make the extended resources in the Node's `allocatable` equal to those that other components have put into its

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/nodestatus/setters.go`.
 
+use health::{NODE_CONDITION, Problem};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -65,5 +66,7 @@ pub(super) fn conditions(
         many => ("KubeletNotReady", format!("[{}]", many.join(", "))),
     };
     let ready = build("Ready", problems.is_empty(), reason, message);
-    pressures.into_iter().chain([ready]).collect()
+    let lines = Vec::from_iter(local.problems.iter().map(Problem::to_string));
+    let checks = (!lines.is_empty()).then(|| build(NODE_CONDITION, true, "AgentHasProblems", lines.join("\n")));
+    pressures.into_iter().chain(checks).chain([ready]).collect()
 }

@@ -19,7 +19,8 @@ pub(in crate::node) fn changed_conditions(before: &NodeStatus, now: &NodeStatus)
             ("PIDPressure", "False") => Some("NodeHasSufficientPID"),
             ("PIDPressure", _) => Some("NodeHasInsufficientPID"),
             ("Ready", "True") => Some("NodeReady"),
-            _ => old.map(|_| "NodeNotReady"),
+            ("Ready", _) => old.map(|_| "NodeNotReady"),
+            _ => None,
         }
     };
     now.conditions.iter().flatten().filter_map(reason).collect()

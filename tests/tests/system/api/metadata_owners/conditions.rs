@@ -107,7 +107,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
         "node/src/node/status/conditions.rs",
         &["DiskPressure", "MemoryPressure", "PIDPressure", "Ready"],
-        "the agent, with every heartbeat",
+        "the agent, with every heartbeat; it removes HealthChecksFailing when all checks pass",
     ),
     ("node/pods/src/pod/conditions.rs", &["ContainersReady", "Initialized", "Ready"], "the agent, with every status"),
     ("node/pods/src/pod/resize.rs", &["PodResizeInProgress", "PodResizePending"], "the agent, with every status"),

@@ -1,0 +1,71 @@
+//! Selects the problems that the agent publishes on its Node. It does no I/O.
+
+use std::time::{Duration, Instant};
+
+use health::Problem;
+use node_core::api;
+
+/// The minimum time between two samples of the checks. It bounds the writes for a check that flaps, or whose cause keeps changing.
+const SAMPLE_PERIOD: Duration = Duration::from_secs(9);
+/// The maximum length of a published cause, in characters. Every watcher of Nodes receives it.
+const MAX_CAUSE: usize = 500;
+
+/// The problems of the checks that have failed in two samples in a row, and have not passed since the first.
+#[derive(Debug, Default)]
+pub(super) struct Lasting {
+    sampled_at: Option<Instant>,
+    sampled: Vec<Problem>,
+    published: Vec<Problem>,
+}
+
+impl Lasting {
+    pub(super) fn update(&mut self, problems: &[Problem], now: Instant) -> &[Problem] {
+        let fails_in = |all: &[Problem], problem: &Problem| all.iter().any(|one| one.check == problem.check);
+        // Many checks fail without a master. All nodes would report that just when the masters are back.
+        if problems.iter().any(|problem| problem.check == api::CHECK) {
+            self.sampled.clone_from(&self.published);
+            return &self.published;
+        }
+        self.sampled.retain(|known| fails_in(problems, known));
+        self.published.retain(|known| fails_in(problems, known));
+        if self.sampled_at.is_none_or(|at| now >= at + SAMPLE_PERIOD) {
+            let lasting = problems.iter().filter(|problem| fails_in(&self.sampled, problem));
+            let shorten = |problem: &Problem| Problem {
+                cause: problem.cause.chars().take(MAX_CAUSE).collect(),
+                ..problem.clone()
+            };
+            self.published = lasting.map(shorten).collect();
+            self.sampled = problems.to_vec();
+            self.sampled_at = Some(now);
+        }
+        &self.published
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problem_is_published_once_it_lasts_and_withdrawn_at_once() {
+        let mut lasting = Lasting::default();
+        let start = Instant::now();
+        let steps: [(u64, &[&str], &[&str]); 9] = [
+            (0, &["a", "flaps"], &[]),
+            (1, &["a"], &[]),
+            (10, &["a", "flaps"], &["a at 10"]),
+            (11, &["a"], &["a at 10"]),
+            (20, &["a", "b", api::CHECK], &["a at 10"]),
+            (30, &["a", "b", api::CHECK], &["a at 10"]),
+            (40, &["a", "b"], &["a at 40"]),
+            (50, &["a", "b"], &["a at 50", "b at 50"]),
+            (51, &["b"], &["b at 50"]),
+        ];
+        for (second, failing, expected) in steps {
+            let problems =
+                Vec::from_iter(failing.iter().map(|check| Problem::new(check, format!("{check} at {second}"), "")));
+            let published = lasting.update(&problems, start + Duration::from_secs(second));
+            assert_eq!(Vec::from_iter(published.iter().map(|problem| problem.cause.as_str())), expected);
+        }
+    }
+}
