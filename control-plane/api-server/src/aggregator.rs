@@ -147,6 +147,11 @@ impl Aggregator {
         self.changes.load(Ordering::Acquire)
     }
 
+    /// Describes each aggregated API whose requests fail.
+    pub fn problems(&self) -> BTreeSet<String> {
+        self.now.load().all().filter_map(|remote| remote.problem()).collect()
+    }
+
     /// Rebuilds the aggregator's list of aggregated API servers whenever an APIService changes, until `stop` is cancelled.
     pub async fn run(self: Arc<Self>, backend: Arc<dyn Backend>, stop: CancellationToken) {
         let changes = match backend.watch(GROUP, PLURAL) {

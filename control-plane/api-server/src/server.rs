@@ -4,6 +4,7 @@
 
 pub(crate) mod component_port;
 pub(crate) mod config;
+mod failing_servers;
 mod listener;
 pub(crate) mod security;
 #[cfg(test)]
@@ -331,7 +332,12 @@ fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
     let (core, check) = (core.clone(), core.health.check("readiness-probe", TASK_FIX));
     tasks.spawn(check.keep_running(core.stop.clone(), move || {
         let core = core.clone();
-        async move { readiness::probe(&*core.store, &core.caches, &core.health).await }
+        async move {
+            tokio::join!(
+                readiness::probe(&*core.store, &core.caches, &core.health),
+                failing_servers::keep_reporting(&core)
+            );
+        }
     }));
 }
 

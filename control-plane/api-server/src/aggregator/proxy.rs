@@ -7,7 +7,7 @@ use std::time::Duration;
 use api_machinery::Status;
 use auth::{RequestInfo, decode};
 use http::header::{HOST, HeaderValue, LOCATION};
-use http::{Request, StatusCode, Uri};
+use http::{Method, Request, StatusCode, Uri};
 use tokio::time::timeout;
 
 use super::error::RemoteError;
@@ -46,8 +46,15 @@ pub(crate) async fn proxy(cx: &Context, remote: &Remote, body: RequestBody) -> R
     };
     let response = match response {
         Ok(response) => response,
-        Err(error) => return Ok(refuse(StatusCode::SERVICE_UNAVAILABLE, error)),
+        Err(error) => {
+            // A request with a body can fail through its client's fault.
+            if cx.method == Method::GET {
+                remote.server.last_failure.set(error.to_string());
+            }
+            return Ok(refuse(StatusCode::SERVICE_UNAVAILABLE, error));
+        }
     };
+    remote.server.last_failure.clear();
     if response.status.is_redirection() && response.headers.contains_key(LOCATION) {
         let why = "the backend attempted to redirect this request, which is not permitted";
         return Ok(refuse(StatusCode::BAD_GATEWAY, why));
@@ -117,8 +124,6 @@ fn refuse(code: StatusCode, why: impl std::fmt::Display) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use http::Method;
-
     use super::*;
 
     #[test]

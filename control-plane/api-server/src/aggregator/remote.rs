@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use dialer::{Connector, Location, Trust, client_tls};
 use features::Features;
-use health::Backoff;
+use health::{Backoff, LastFailure};
 use http::header::{ACCEPT, HeaderValue};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -52,6 +52,7 @@ pub(super) struct Server {
     transport: Result<Transport, Arc<RemoteError>>,
     pub discovered: ArcSwapOption<Discovered>,
     is_refreshing: AtomicBool,
+    pub last_failure: LastFailure,
     /// A counter, shared by all aggregated servers, that is incremented whenever the discovery document of one of them changes.
     changes: Arc<AtomicU64>,
 }
@@ -118,6 +119,13 @@ impl Remote {
         self.is_available == other.is_available && Arc::ptr_eq(&self.server, &other.server)
     }
 
+    /// Returns why this master's requests to the aggregated server fail, if they do.
+    pub(super) fn problem(&self) -> Option<String> {
+        let cause =
+            if self.is_available { self.server.last_failure.recent_cause()? } else { "it is not available".into() };
+        Some(format!("requests for the APIService {}.{} fail: {cause}", self.version, self.group))
+    }
+
     /// Starts refreshing the aggregated server's discovery document in the background, if that server is available.
     pub(super) fn ask(self: Arc<Self>) {
         if self.is_available && !self.server.is_refreshing.swap(true, Ordering::AcqRel) {
@@ -140,6 +148,7 @@ impl Remote {
                         %error,
                         "discovery of aggregated API failed"
                     );
+                    self.server.last_failure.set(error.to_string());
                     self.server.record(Discovered { is_current: false, ..self.server.known() });
                 }
             }
@@ -155,6 +164,7 @@ impl Remote {
     async fn fetch_documents(&self) -> Result<(), RemoteError> {
         let (group, version) = (&self.group, &self.version);
         let list = self.document(&format!("/apis/{group}/{version}")).await?;
+        self.server.last_failure.clear();
         let mut discovered = Discovered {
             resources: resources::aggregated(group, version, &list),
             is_current: true,
@@ -209,6 +219,7 @@ impl Server {
             made_from,
             discovered: ArcSwapOption::empty(),
             is_refreshing: AtomicBool::new(false),
+            last_failure: LastFailure::default(),
             changes: all.changes.clone(),
         }
     }

@@ -96,6 +96,42 @@ async fn stalled_master_serves_nothing_from_its_cache() {
     }
 }
 
+#[tokio::test]
+async fn aggregated_api_and_conversion_webhook_that_fail_requests_are_reported() {
+    let cluster = Cluster::start().await;
+    let core = &cluster.server.core;
+    let service = json!({"namespace": "default", "name": "missing"});
+    let spec =
+        json!({"group": "a.io", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": service});
+    cluster
+        .post("/apis/apiregistration.k8s.io/v1/apiservices", &json!({"metadata": {"name": "v1.a.io"}, "spec": spec}))
+        .await;
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let versions =
+        ["v1", "v2"].map(|name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema}));
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": {"service": service}});
+    let crd = json!({"metadata": {"name": "things.b.io"}, "spec": {
+        "group": "b.io", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions,
+        "conversion": {"strategy": "Webhook", "webhook": webhook},
+    }});
+    cluster.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &crd).await;
+    let thing = json!({"apiVersion": "b.io/v2", "kind": "Thing", "metadata": {"name": "a"}});
+    let reported = async {
+        while !core
+            .health
+            .problems()
+            .iter()
+            .map(|problem| problem.check.as_str())
+            .eq(["aggregated-apis", "conversion-webhooks"])
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            cluster.ask(Verb::Post, "/apis/b.io/v2/things", JSON, &thing).await.expect_err("it needs the webhook");
+            super::failing_servers::report(core);
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), reported).await.expect("both are reported");
+}
+
 async fn until_system_objects_pass(cluster: &Cluster, wanted: bool) {
     let health = &cluster.server.core.health;
     loop {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use admission::{WebhookServer, WebhookServers};
 use api_machinery::{ObjectExt, Reason, Status, parse_json};
+use health::LastFailure;
 use serde_json::Value;
 use structural::{ConversionReview, Version};
 
@@ -18,11 +19,13 @@ pub(crate) struct Converter {
     /// `spec.conversion.webhook` of the CRD.
     webhook: Arc<Value>,
     server: Arc<WebhookServer>,
+    /// Set only by calls that get no review back. A webhook that rejects an object works.
+    pub last_failure: LastFailure,
 }
 
 impl Converter {
     pub fn new(webhook: Arc<Value>, servers: &WebhookServers) -> Self {
-        Self { server: servers.at(&webhook["clientConfig"]), webhook }
+        Self { server: servers.at(&webhook["clientConfig"]), webhook, last_failure: LastFailure::default() }
     }
 
     /// Converts objects to the version `wanted`, keeping their order. Objects already in that version are not sent to the webhook.
@@ -49,11 +52,16 @@ impl Converter {
 
     async fn ask(&self, review: &ConversionReview<'_>) -> Result<Vec<Value>, String> {
         let body = review.request().to_string().into();
-        let lost = |why: String| format!("{} failed: {why}", review.name());
+        let lost = |why: String| {
+            let cause = format!("{} failed: {why}", review.name());
+            self.last_failure.set(cause.clone());
+            cause
+        };
         let reply = flow_control::release_while(Box::pin(self.server.post(body, CALL_TIMEOUT))).await;
         let reply = reply.map_err(|error| lost(error.to_string()))?;
         // It may hold as many values as a request.
         let response = parse_json(&reply.body).map_err(|error| lost(error.to_string()))?;
+        self.last_failure.clear();
         review.read(response.value)
     }
 }
