@@ -64,7 +64,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     nodes.on_change(move |change| match change {
         Change::Applied { old: Some(old), new }
             if inputs::serving_addresses(old) == inputs::serving_addresses(new)
-                && inputs::announced(old) == inputs::announced(new) => {}
+                && inputs::announced(old) == inputs::announced(new)
+                && inputs::unusable(old) == inputs::unusable(new) => {}
         _ => on_node(),
     });
     let known = services.clone();
@@ -176,6 +177,9 @@ impl LoadBalancers {
     /// Returns the desired status of each Service, or `None` for Services that this controller does not serve.
     fn decide<'a>(&self, services: &'a [Arc<Service>]) -> Vec<(&'a Arc<Service>, Option<Desired>)> {
         let mut supply = self.supply();
+        let holders = self.holders();
+        // Where the election's broadcasts are lost, nodes take the holder for another host.
+        supply.unusable.retain(|address| !holders.contains_key(address));
         let other_default = self.served_by_another_default(services);
         let (mut decided, mut ours) = (Vec::new(), Vec::new());
         for service in services {
@@ -196,7 +200,6 @@ impl LoadBalancers {
         let requests: Vec<_> = ours.iter().map(|service| self.request(service, &supply, &mut external)).collect();
         let results = assign::assign(&requests, &supply);
         self.warn(&ours, &requests, &results);
-        let holders = self.holders();
         let desired = results.into_iter().map(|result| Some(Desired::of(result, &holders)));
         decided.extend(ours.into_iter().zip(desired));
         decided
@@ -226,7 +229,7 @@ impl LoadBalancers {
         let mut request =
             inputs::request(service, &supply.pool, || self.slices_of(service.namespace(), service.name()));
         // What it has at a pool address, it does not have on the nodes.
-        let is_pooled = status::condition(service).is_some_and(|c| c.reason == "PoolAddress");
+        let is_pooled = status::condition(service).is_some_and(|c| c.reason == status::POOL_ADDRESS);
         let new = request.ports.iter().filter(|port| is_pooled || !request.granted.contains(port));
         request.occupied = new
             .filter_map(|port| {
@@ -297,6 +300,7 @@ impl LoadBalancers {
             pool: self.context.options.load_balancer_pool.clone(),
             nodes: nodes.iter().filter_map(serving).collect(),
             in_use: nodes.iter().flat_map(|node| inputs::node_addresses(node, "InternalIP")).collect(),
+            unusable: nodes.iter().flat_map(|node| inputs::unusable(node)).collect(),
             reserved_ports: inputs::reserved_ports(
                 &nodes,
                 &self.slices_of("default", "kubernetes"),

@@ -32,6 +32,8 @@ pub(super) struct Request {
     pub local_nodes: Option<BTreeSet<String>>,
     /// The addresses that the Service currently has.
     pub current: Vec<IpAddr>,
+    /// Whether no node has ever announced the current addresses, so that no client has used them.
+    pub is_tentative: bool,
 }
 
 /// The addresses of a node that is not excluded from load balancers.
@@ -58,6 +60,8 @@ pub(super) struct Supply {
     pub nodes: BTreeMap<String, NodeAddresses>,
     /// The addresses of all nodes, and of the Services that other controllers serve. They are never assigned from the pool.
     pub in_use: BTreeSet<IpAddr>,
+    /// The addresses that nodes have lately been unable to announce. They are assigned only on request, or if no other one is free.
+    pub unusable: BTreeSet<IpAddr>,
     /// The ports on which the nodes themselves must stay reachable. No Service is given one of these ports on a node's address.
     pub reserved_ports: BTreeSet<Port>,
 }
@@ -340,9 +344,15 @@ impl<'a> Taken<'a> {
             return Err(Unassigned::AddressInUse(*address));
         }
         let of_family = |ipv6: &bool| {
-            let kept = request.current.iter().filter(|a| self.is_in_pool(**a) && self.is_free(**a));
-            let mut known = requested.iter().chain(kept).copied();
-            known.find(|address| address.is_ipv6() == *ipv6).or_else(|| self.first_free(*ipv6))
+            let is_of_family = |address: &IpAddr| address.is_ipv6() == *ipv6;
+            let is_available =
+                |address: &IpAddr| is_of_family(address) && self.is_in_pool(*address) && self.is_free(*address);
+            let unusable = &self.supply.unusable;
+            let current = request.current.iter().copied().find(is_available);
+            let kept = current.filter(|address| !(request.is_tentative && unusable.contains(address)));
+            let usable = requested.iter().copied().find(is_of_family).or(kept).or_else(|| self.first_free(*ipv6));
+            // Nodes probe only assigned addresses, and so notice when this one is released.
+            usable.or(current).or_else(|| unusable.difference(&self.held).copied().find(is_available))
         };
         Ok(request.families.iter().filter_map(of_family).collect())
     }
@@ -370,7 +380,9 @@ impl<'a> Taken<'a> {
     }
 
     fn first_free(&self, ipv6: bool) -> Option<IpAddr> {
-        let is_taken = |address: &IpAddr| !self.is_free(*address) || self.held.contains(address);
+        let is_taken = |address: &IpAddr| {
+            !self.is_free(*address) || self.held.contains(address) || self.supply.unusable.contains(address)
+        };
         let mut unseen = self.unseen[usize::from(ipv6)].borrow_mut();
         while unseen.next_if(is_taken).is_some() {}
         unseen.peek().copied()

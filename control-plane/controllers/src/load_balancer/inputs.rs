@@ -15,8 +15,9 @@ use crate::support::{Meta, is_ready_node};
 pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The Node annotation in which the node's agent lists the load balancer pool addresses that it announces on the network. The agent also
-/// sets the annotation `SERVED`.
+/// sets the annotations `UNUSABLE` and `SERVED`.
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
+const UNUSABLE: &str = "xebec.io/unusable-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
 /// The TCP ports that no LoadBalancer Service may use at the nodes' addresses: SSH, and the default ports of the store, of the service
 /// proxy's health checks and of the metrics endpoints. The defaults are always reserved, because other machines may still use them.
@@ -52,6 +53,7 @@ pub(super) fn request(
         selector: spec.selector.unwrap_or_default(),
         local_nodes: is_local(service).then(|| nodes_with_endpoints(&slices())),
         current: status::addresses(service),
+        is_tentative: status::is_tentative(service),
     }
 }
 
@@ -79,7 +81,16 @@ pub(super) fn serving_addresses(node: &Node) -> Option<NodeAddresses> {
 /// Returns the pool addresses that a node announces. A node that is not Ready counts as announcing none, because it may be unable to report
 /// that it has lost them.
 pub(super) fn announced(node: &Node) -> Vec<IpAddr> {
-    let listed = node.annotation(ANNOUNCED).filter(|_| is_ready_node(node));
+    listed_addresses(node, ANNOUNCED)
+}
+
+/// Returns the pool addresses that a Ready node has lately found in use by a host, or reserved in their subnet.
+pub(super) fn unusable(node: &Node) -> Vec<IpAddr> {
+    listed_addresses(node, UNUSABLE)
+}
+
+fn listed_addresses(node: &Node, annotation: &str) -> Vec<IpAddr> {
+    let listed = node.annotation(annotation).filter(|_| is_ready_node(node));
     listed.into_iter().flat_map(|all| all.split(',')).filter_map(|one| one.parse().ok()).collect()
 }
 

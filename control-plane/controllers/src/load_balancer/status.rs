@@ -16,7 +16,8 @@ use super::assign::{Assignment, Port, Unassigned};
 use crate::support::Meta;
 
 const CONDITION: &str = "xebec.io/LoadBalancer";
-/// The type of the condition that names the nodes that hold a Service's pool addresses.
+/// The type of the condition that names the nodes that hold a Service's pool addresses. It is false from their assignment
+/// until they are first announced, and absent if they lose their holder later.
 const ANNOUNCED: &str = "xebec.io/Announced";
 /// The value of the field `error` in a Service's load balancer status, for a port that the load balancer does not serve.
 const PORT_UNAVAILABLE: &str = "xebec.io/PortUnavailable";
@@ -24,6 +25,8 @@ const PORT_UNAVAILABLE: &str = "xebec.io/PortUnavailable";
 pub(super) const CLASS: &str = "xebec.io/servicelb";
 /// The reason in a Service's load balancer condition when another controller keeps removing the Service's addresses from its status.
 const CONTESTED: &str = "Contested";
+/// The reason in that condition when the addresses are from the pool.
+pub(super) const POOL_ADDRESS: &str = "PoolAddress";
 
 /// The party that provides a Service's load balancer addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +72,11 @@ pub(super) fn class(service: &Service) -> Option<&str> {
 
 pub(super) fn condition(service: &Service) -> Option<&Condition> {
     condition_of(service, CONDITION)
+}
+
+/// Returns whether the Service's pool addresses are known to have never been announced.
+pub(super) fn is_tentative(service: &Service) -> bool {
+    condition_of(service, ANNOUNCED).is_some_and(|condition| condition.status == "False")
 }
 
 fn condition_of<'a>(service: &'a Service, kind: &str) -> Option<&'a Condition> {
@@ -144,7 +152,7 @@ impl Desired {
         Self {
             ports: ports.collect(),
             holders: held.reduce(|a, b| format!("{a}; {b}")),
-            reason: if place.is_pool() { "PoolAddress" } else { "NodeAddresses" },
+            reason: if place.is_pool() { POOL_ADDRESS } else { "NodeAddresses" },
             message: served_at(&addresses),
             addresses,
         }
@@ -203,7 +211,12 @@ impl Desired {
         }
         let condition = json!({"type": CONDITION, "status": status, "reason": self.reason, "message": self.message,
             "lastTransitionTime": Time(since)});
-        Some(json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]}))
+        let mut conditions = vec![condition];
+        if self.reason == POOL_ADDRESS && addresses(service).iter().all(|former| !self.addresses.contains(former)) {
+            conditions.push(json!({"type": ANNOUNCED, "status": "False", "reason": "Tentative",
+                "message": "no node has announced the address yet", "lastTransitionTime": Time(now)}));
+        }
+        Some(json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions}))
     }
 
     /// Returns the strategic merge patch for the condition that names the announcing nodes, or `None` if it is up to date.
@@ -215,6 +228,7 @@ impl Desired {
             Some(message) => {
                 json!({"type": ANNOUNCED, "status": "True", "reason": "Elected", "message": message, "lastTransitionTime": Time(now)})
             }
+            None if self.reason == POOL_ADDRESS && is_tentative(service) => return None,
             None => json!({"type": ANNOUNCED, "$patch": "delete"}),
         };
         Some(json!({"conditions": [condition]}))

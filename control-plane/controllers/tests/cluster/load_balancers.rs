@@ -1,7 +1,7 @@
 //! Tests that Services of type LoadBalancer get and release addresses, and that those of other controllers are left alone.
 
 use crate::fixture::Cluster;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use serde_json::{Value, json};
 
@@ -121,5 +121,23 @@ async fn built_in_load_balancer_takes_new_services_and_keeps_old_addresses_once_
     cluster.delete::<Pod>("default", "controller", None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;
     shows(&cluster, "old", "192.0.2.2 - 0").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pool_address_in_conflict_is_replaced_only_until_it_is_first_announced() {
+    let cluster = with_pool(true).await;
+    cluster.nodes.add("announcer").await;
+    create(&cluster, "a", None).await;
+    shows(&cluster, "a", "192.0.2.1 PoolAddress 1").await;
+    for (announced, unusable, condition) in
+        [("", "192.0.2.1", Some("False")), ("192.0.2.2", "", Some("True")), ("", "192.0.2.2", None)]
+    {
+        let annotations = json!({"xebec.io/announced-addresses": announced, "xebec.io/unusable-addresses": unusable});
+        cluster.merge::<Node>("", "announcer", json!({"metadata": {"annotations": annotations}})).await;
+        let has_condition = |service: &Service| json!(service.status)["conditions"][1]["status"].as_str() == condition;
+        cluster.eventually::<Service>("default", "a", has_condition).await;
+        shows(&cluster, "a", "192.0.2.2 PoolAddress 1").await;
+    }
     cluster.stop().await;
 }

@@ -38,8 +38,10 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECOND
 /// The maximum number of other nodes that are tracked in the elections for load balancer addresses. A limit is needed because their
 /// advertisement packets are not authenticated.
 const MAX_PEERS: usize = 4096;
-/// The minimum time between two Events about the same address conflict.
+/// The minimum time between two Events about the same address conflict. For this long, the node also lists the address as unusable.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// The maximum number of unusable addresses that a node lists.
+const MAX_UNUSABLE: usize = 256;
 
 /// The inputs and outputs of the task that announces the IP addresses of the load balancer pool on the local network.
 pub(crate) struct Pool {
@@ -113,6 +115,7 @@ async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: 
         }
         if let Some(idle) = announcer.take_if(|announcer| announcer.addresses.is_empty()) {
             pool.standby = idle.standby;
+            pool.balancing.send_modify(|own| own.unusable.clear());
         }
         loop {
             let event = async {
@@ -186,7 +189,7 @@ struct Announcer {
     unplaced: BTreeSet<IpAddr>,
     /// The time of the last election advertisement from each other node, keyed by the node's MAC address.
     peers: BTreeMap<Mac, Instant>,
-    /// The time at which an Event last reported, for each address, that another host is using it.
+    /// The time at which an Event last reported, for each address, that a host is using it or that its subnet reserves it.
     conflicts: BTreeMap<IpAddr, Instant>,
     agent: Arc<dyn NodeAgent>,
     balancing: watch::Sender<Balancing>,
@@ -248,6 +251,10 @@ impl Announcer {
                 }
                 Err(error) => {
                     self.unplaced.insert(*address);
+                    // Another node may be in a subnet that this one lacks.
+                    if !matches!(error, AnnounceError::NoSubnet(_)) {
+                        self.conflicts.insert(*address, now);
+                    }
                     if !reported.contains(address) {
                         let message = format!("Node {} cannot announce: {error}", pool.node_name);
                         let agent = &pool.agent;
@@ -388,7 +395,8 @@ impl Announcer {
         }
         self.peers.retain(|_, heard| heard.elapsed() < PEER_TIMEOUT);
         self.holders.retain(|_, (_, heard)| heard.elapsed() < HOLDER_TIMEOUT);
-        self.conflicts.retain(|_, reported| reported.elapsed() < REPORT_INTERVAL);
+        self.conflicts
+            .retain(|address, reported| reported.elapsed() < REPORT_INTERVAL || self.unplaced.contains(address));
         for segment in self.segments.values_mut() {
             let outgoing = segment.election.step(Instant::now());
             segment.record_held()?;
@@ -410,6 +418,9 @@ impl Announcer {
         }
         let held = self.segments.values().flat_map(|segment| segment.election.held()).collect();
         self.balancing.send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
+        let unusable = self.conflicts.keys().copied().filter(|address| !self.holders.contains_key(address));
+        let unusable = unusable.take(MAX_UNUSABLE).collect();
+        self.balancing.send_if_modified(|own| std::mem::replace(&mut own.unusable, unusable) != own.unusable);
         let forwarded = self.forwarded();
         if let Some(standby) = &mut self.standby {
             standby.set(forwarded);

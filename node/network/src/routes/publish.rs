@@ -27,6 +27,7 @@ const PROBES: &str = "xebec.io/network-probes";
 const ADDRESSES: &str = "xebec.io/network-addresses";
 const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
+const UNUSABLE: &str = "xebec.io/unusable-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
 const CONDITION: &str = "PodNetworkDegraded";
 /// The maximum number of unreachable nodes that are named in the Node condition about broken network paths.
@@ -76,6 +77,8 @@ impl Annotations {
 pub(crate) struct Balancing {
     /// The addresses from the load balancer pool that this node currently announces as its own.
     pub(crate) announced: BTreeSet<IpAddr>,
+    /// The pool addresses that this node has lately found in use by a host, or reserved in their subnet.
+    pub(crate) unusable: BTreeSet<IpAddr>,
     /// Whether this node serves LoadBalancer Services at its InternalIP, even if a Service's status does not list that address.
     pub(crate) at_internal_ip: bool,
 }
@@ -84,16 +87,19 @@ impl Balancing {
     fn of(node: &Node) -> Balancing {
         let get = |key| node.metadata.annotations.as_ref()?.get(key);
         let announced = get(ANNOUNCED).into_iter().flat_map(|all| all.split(','));
+        let unusable = get(UNUSABLE).into_iter().flat_map(|all| all.split(','));
         Balancing {
             announced: announced.filter_map(|a| a.parse().ok()).collect(),
+            unusable: unusable.filter_map(|a| a.parse().ok()).collect(),
             at_internal_ip: get(SERVED).is_some(),
         }
     }
 
     fn add_to(&self, patch: &mut Value) {
         let annotations = &mut patch["metadata"]["annotations"];
-        let announced = cluster_settings::joined(&self.announced);
-        annotations[ANNOUNCED] = json!((!announced.is_empty()).then_some(announced));
+        for (key, addresses) in [(ANNOUNCED, &self.announced), (UNUSABLE, &self.unusable)] {
+            annotations[key] = json!((!addresses.is_empty()).then(|| cluster_settings::joined(addresses)));
+        }
         annotations[SERVED] = json!(self.at_internal_ip.then_some("InternalIP"));
     }
 }

@@ -260,6 +260,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/load-balancer-all-addresses", User),
     ("svccontroller.k3s.cattle.io/enablelb", User),
     ("svccontroller.k3s.cattle.io/lbpool", User),
+    ("xebec.io/unusable-addresses", By("node/network/src/routes/publish.rs")),
     ("xebec.io/wireguard-public-key", By("node/network/src/routes/publish.rs")),
 ];
 

@@ -220,7 +220,9 @@ fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_runn
 fn load_balancer_pool_address_is_served_after_an_agent_crash_until_xebec_halt_releases_it() -> Result<()> {
     let network = Network::new()?;
     let address = network.address(200);
-    let pool = [format!("--load-balancer-pool={address}-{address}")];
+    // The Service must pass over the subnet's own address, and that of another host.
+    let neighbour = network.host(20)?;
+    let pool = [format!("--load-balancer-pool={}/32,{}/32,{address}/32", network.address(0), neighbour.address)];
     let mut node = Machine::start(network.host(10)?, "server", "node-0", &pool)?;
     let kubectl = node.kubectl()?;
     ready_nodes(&kubectl, 1)?;

@@ -34,6 +34,7 @@ fn supply(pool: bool) -> Supply {
         nodes: [("a".into(), node(vec![ip("10.0.0.1"), ip("fd00::1")])), ("b".into(), node(vec![ip("10.0.0.2")]))]
             .into(),
         in_use: [ip("10.0.1.2")].into(),
+        unusable: BTreeSet::new(),
         reserved_ports: [("TCP".into(), 22)].into(),
     }
 }
@@ -67,6 +68,22 @@ fn without_an_address_pool_no_two_services_get_the_same_port_on_the_same_node_ad
             ("86 want=nonsense", "AddressUnavailable"),
         ],
     );
+}
+
+#[test]
+fn unusable_pool_address_is_passed_over_unless_it_is_requested_or_was_announced_or_is_the_last() {
+    for (text, is_tentative, unusable, expected) in [
+        ("80", false, "10.0.1.1", "10.0.1.3"),
+        ("80 has=10.0.1.1", true, "10.0.1.1", "10.0.1.3"),
+        ("80 has=10.0.1.1", false, "10.0.1.1", "10.0.1.1"),
+        ("80 has=10.0.1.1 want=10.0.1.1", true, "10.0.1.1", "10.0.1.1"),
+        ("80 has=10.0.1.3", true, "10.0.1.1 10.0.1.3", "10.0.1.3"),
+        ("80", false, "10.0.0.9 10.0.1.1 10.0.1.3", "10.0.1.1"),
+    ] {
+        let supply = Supply { unusable: unusable.split(' ').map(ip).collect(), ..supply(true) };
+        let assigned = assign(&[Request { is_tentative, ..request(text) }], &supply).remove(0);
+        assert_eq!(assigned.unwrap().addresses, [ip(expected)], "{text}, with {unusable} unusable");
+    }
 }
 
 #[test]
