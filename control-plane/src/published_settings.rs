@@ -4,7 +4,7 @@
 use api_client::{Client, Patch};
 use api_machinery::Status;
 use cluster_settings::{ClusterSettings, Values};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
@@ -13,6 +13,9 @@ use crate::config::ControlPlaneConfig;
 
 const NAMESPACE: &str = "kube-system";
 pub(crate) const NAME: &str = "xebec-config";
+/// The annotation with the UID of `kube-system`, which identifies the cluster but which nodes may not read. It is not among the data,
+/// because a master of 0.5 would remove it there.
+const CLUSTER_UID: &str = "xebec.io/cluster-uid";
 
 /// Creates or updates the objects that publish the cluster's settings. Every master has the same settings, so their writes agree.
 ///
@@ -28,10 +31,18 @@ pub async fn ensure(client: &Client, config: &ControlPlaneConfig, ca_pem: &str) 
     family.and(write_config_map(client, config_map(settings, config, ca_pem)).await)
 }
 
-async fn write_config_map(client: &Client, wanted: ConfigMap) -> Result<(), Status> {
+async fn write_config_map(client: &Client, mut wanted: ConfigMap) -> Result<(), Status> {
+    let uid = client.get::<Namespace>(None, NAMESPACE).await?.metadata.uid.unwrap_or_default();
+    let annotate = |map: &mut ConfigMap| {
+        map.metadata.annotations.get_or_insert_default().insert(CLUSTER_UID.to_owned(), uid.clone())
+    };
+    annotate(&mut wanted);
     match client.get::<ConfigMap>(Some(NAMESPACE), NAME).await {
-        Ok(found) if found.data == wanted.data => Ok(()),
         Ok(mut found) => {
+            let former_uid = annotate(&mut found);
+            if former_uid.as_ref() == Some(&uid) && found.data == wanted.data {
+                return Ok(());
+            }
             found.data = wanted.data;
             client.update(&found).await.map(drop)
         }

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `pool` | answers ARP and NDP for the addresses of LoadBalancer Services, without assigning them to an interface |
 //! | `candidates` | computes which load balancer addresses this node may hold, and how well it would serve each |
-//! | `election` | elects the node that holds each load balancer address |
+//! | `election` | decides when a machine may take an address, and elects the node that holds each load balancer address |
+//! | `identity` | learns the cluster's UID |
 //! | `parked` | assigns the held addresses to their interfaces while the agent restarts, so that the kernel answers for them |
 //! | `standby` | runs a helper process that assigns the held addresses to their interfaces if the agent crashes |
 //! | `virtual_ip` | keeps an address that a program listens on assigned to an interface, by renewing its lifetime |
@@ -14,6 +15,7 @@
 mod candidates;
 mod election;
 mod expiring;
+mod identity;
 mod links;
 mod packets;
 mod parked;
@@ -27,6 +29,7 @@ mod virtual_ip;
 use std::net::IpAddr;
 use std::time::Duration;
 
+pub(crate) use identity::learn_cluster_uid;
 pub(crate) use parked::{parked_checkpoint, unpark_all};
 pub(crate) use pool::{Pool, run};
 pub use standby::{COMMAND as POOL_STANDBY_COMMAND, stand_by as pool_standby};

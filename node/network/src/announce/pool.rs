@@ -46,6 +46,7 @@ const MAX_UNUSABLE: usize = 256;
 /// The inputs and outputs of the task that announces the IP addresses of the load balancer pool on the local network.
 pub(crate) struct Pool {
     pub(crate) node_name: String,
+    pub(crate) cluster_uid: watch::Receiver<Option<String>>,
     /// The interface on which to announce addresses that are in no subnet of this node.
     pub(crate) interface: Option<String>,
     pub(crate) services: Arc<ServiceCache>,
@@ -126,6 +127,7 @@ async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: 
             };
             tokio::select! {
                 Ok(()) = progress.changed() => break,
+                Ok(()) = pool.cluster_uid.changed() => break,
                 Ok(()) = pool.node.changed() => break,
                 Ok(()) = pool.routes.changed() => break,
                 _ = pool.health.changed_from(&problems) => break,
@@ -159,12 +161,9 @@ impl Pool {
         (pool_addresses(state), candidates(state, &own))
     }
 
-    /// Returns the id that tells this cluster's advertisements from those of others on the link, or 0 while it is unknown. It comes from
-    /// the UID of the Service `kubernetes`, which every node has, also without a master, and which outlasts a restore and a new CA.
+    /// Returns the id that tells this cluster's advertisements from those of others on the link, or 0 while it is unknown.
     fn cluster_id(&self) -> u64 {
-        let listed = self.services.state();
-        let state = self.saved.as_ref().unwrap_or(&listed);
-        state.service("default", "kubernetes").map_or(0, |service| id_of(&service.uid))
+        self.cluster_uid.borrow().as_deref().map_or(0, id_of)
     }
 }
 

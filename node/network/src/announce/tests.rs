@@ -89,6 +89,7 @@ fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropG
     kill.drop_guard()
 }
 
+/// Starts an announcer. `name` is that of the node, and may end with `@` and the UID of its cluster.
 fn start_agent(
     node: &Namespace,
     name: &str,
@@ -97,7 +98,9 @@ fn start_agent(
     stop: &CancellationToken,
     kill: &CancellationToken,
 ) -> std::thread::JoinHandle<()> {
+    let (name, cluster) = name.split_once('@').unwrap_or((name, "cluster"));
     let pool = Pool {
+        cluster_uid: watch::channel(Some(cluster.to_owned())).1,
         node_name: name.to_owned(),
         interface: None,
         services: services.clone(),
@@ -272,20 +275,14 @@ fn load_balancer_ip_of_another_cluster_is_reported_and_left_to_it_while_its_node
         return testbed_core::skip::because(reason);
     }
     let (client, nodes) = lan();
-    let cluster = |uid: &str| {
-        let services = Arc::new(ServiceCache::empty());
-        let api = json!({"metadata": {"namespace": "default", "name": "kubernetes", "uid": uid}, "spec": {}});
-        let api = ServiceInfo::from_api(&serde_json::from_value(api).unwrap()).unwrap();
-        services.change(|state| _ = state.apply_service(api));
-        put_service(&services, "Cluster");
-        services
-    };
-    let _production = announce(&nodes[0], NAMES[0], &cluster("production"));
+    let services = Arc::new(ServiceCache::empty());
+    put_service(&services, "Cluster");
+    let _production = announce(&nodes[0], "node@production", &services);
     for address in ADDRESSES {
         assert_eq!(resolve(&client, address), 0);
     }
     // Clusters that are set up from the same notes also have the same names.
-    let _staging = announce(&nodes[1], NAMES[0], &cluster("staging"));
+    let _staging = announce(&nodes[1], "node@staging", &services);
     conflicts_are_reported(0);
     assert!(WARNINGS.lock().iter().any(|warning| warning.contains("a node of another cluster")));
 

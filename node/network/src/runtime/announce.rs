@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use super::{Shared, TaskResult};
 use crate::announce::{self, Pool, Standby};
+use crate::checkpoint::Checkpoint;
 use crate::proxy::Saved;
 
 impl Shared {
@@ -11,8 +14,15 @@ impl Shared {
         let network = &self.network;
         let saved = self.saved_services.load::<Saved>();
         let standby = Standby::new(&network.config.agent_dir).await;
+        let saved_uid = Checkpoint::new(&network.config.agent_dir, "cluster-uid.json");
+        let (known_uid, cluster_uid) = watch::channel(saved_uid.load::<String>());
+        let learning = async {
+            announce::learn_cluster_uid(network.client.clone(), known_uid, saved_uid).await;
+            std::future::pending::<TaskResult>().await
+        };
         let pool = Pool {
             node_name: network.config.node_name.clone(),
+            cluster_uid,
             interface: network.config.interface.clone(),
             services: network.services.clone(),
             saved: saved.map(|saved| saved.services.to_state()),
@@ -24,6 +34,9 @@ impl Shared {
             parked: announce::parked_checkpoint(&network.config.agent_dir),
             standby: Some(standby),
         };
-        Ok(announce::run(pool, &self.stop).await?)
+        tokio::select! {
+            ended = announce::run(pool, &self.stop) => Ok(ended?),
+            never = learning => never,
+        }
     }
 }

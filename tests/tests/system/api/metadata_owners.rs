@@ -256,6 +256,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/Announced", By("control-plane/controllers/src/load_balancer/status.rs")),
     ("xebec.io/PortUnavailable", By("control-plane/controllers/src/load_balancer/status.rs")),
     ("xebec.io/announced-addresses", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/cluster-uid", By("control-plane/src/published_settings.rs")),
     ("xebec.io/load-balancer-addresses", By("node/network/src/routes/publish.rs")),
     ("xebec.io/load-balancer-all-addresses", User),
     ("svccontroller.k3s.cattle.io/enablelb", User),

@@ -249,6 +249,10 @@ fn load_balancer_pool_address_is_served_after_an_agent_crash_until_xebec_halt_re
         parked(node, true)
     };
     eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
+    let uid = kubectl.run("get namespace kube-system -o jsonpath={.metadata.uid}")?;
+    eventually("the node knows its cluster", WAIT_TIMEOUT, || {
+        contains(&std::fs::read_to_string(node.data_dir().join("agent/network/cluster-uid.json"))?, uid.trim())
+    })?;
     crash(&mut node)?;
     node.spawn()?;
     ready_nodes(&kubectl, 1)?;
