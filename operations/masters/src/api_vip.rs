@@ -112,7 +112,8 @@ pub fn start(
 impl Holder {
     async fn run(self: Arc<Self>, mut settings: settings::Current) -> Result<()> {
         let (mut leadership, mut handover) = (self.store.leadership(), Handover::default());
-        let (mut certified, mut address, mut has_followed) = (None, None, false);
+        let mut certified = None;
+        let mut address = None;
         while !self.stop.is_cancelled() {
             let vip = settings.borrow_and_update().api_vip;
             let now = *leadership.borrow_and_update();
@@ -121,11 +122,12 @@ impl Holder {
             if vip != certified {
                 release(&mut address).await;
                 self.pki.set_api_vip(vip)?;
-                (certified, has_followed) = (vip, false);
+                certified = vip;
+                address = None;
             }
-            has_followed |= !now.is_leader && now.leader.is_some();
+            let follows = !now.is_leader && now.leader.is_some();
             let outcome = match vip {
-                Some(vip) => self.step(vip, leads, has_followed, &mut address).await,
+                Some(vip) => self.step(vip, leads, follows, &mut address).await,
                 None => Ok(()),
             };
             let is_unable = outcome.as_ref().is_err_and(is_local_failure);
@@ -155,27 +157,26 @@ impl Holder {
 
     /// Takes or renews the virtual IP if this master is the leader (`leads`). Otherwise, it only checks that this master could take the
     /// address.
-    async fn step(&self, vip: IpAddr, leads: bool, has_followed: bool, address: &mut Option<VirtualIp>) -> Result<()> {
+    async fn step(&self, vip: IpAddr, leads: bool, follows: bool, address: &mut Option<VirtualIp>) -> Result<()> {
         self.master.check_flags(vip)?;
-        if !leads {
-            return self.master.check_link(vip);
-        }
         let address = match address {
             Some(address) => address,
             None => {
-                let mut new = VirtualIp::open(vip, self.master.interface.clone())?;
-                if has_followed {
-                    new.expect_handover();
-                }
-                address.insert(new)
+                address.insert(VirtualIp::open(vip, self.master.interface.clone(), self.store.status().cluster_id)?)
             }
         };
+        if follows {
+            address.follow();
+        }
+        if !leads {
+            return self.master.check_link(vip);
+        }
         Ok(address.hold().await?)
     }
 }
 
 async fn release(address: &mut Option<VirtualIp>) {
-    if let Some(mut address) = address.take() {
+    if let Some(address) = address {
         address.release().await;
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::announcement_interval;
 use super::candidates::{Fitness, NOT_FORWARDING, WITHOUT_MASTERS};
-use super::packets::{Claim, as_ipv6};
+use super::packets::{self, Claim, Mac, Packet, Sender, as_ipv6};
 
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
 /// The time without an advertisement after which the node that holds an address counts as gone. It corresponds to three missed
@@ -114,6 +114,15 @@ pub(super) struct Outgoing {
     pub(super) probe: Vec<IpAddr>,
 }
 
+impl Outgoing {
+    /// Encodes the packets for the interface with the MAC address `mac`.
+    pub(super) fn packets(&self, sender: Sender, mac: Mac) -> impl Iterator<Item = Packet> {
+        let announcements = self.announce.iter().map(move |address| packets::announcement(*address, mac));
+        let probes = self.probe.iter().map(move |address| packets::probe(*address, mac));
+        packets::advertisements(sender, &self.claims).chain(announcements).chain(probes)
+    }
+}
+
 /// One node's state in the election that decides which node on a network link holds each announced IP address, and so answers for it.
 #[derive(Debug)]
 pub(super) struct Election {
@@ -183,7 +192,7 @@ impl Election {
         }
     }
 
-    /// Makes this node the elected holder of a load balancer address that it kept through a restart of its agent.
+    /// Makes this node the elected holder of an address that it kept through a restart, or that its cluster hands to it.
     pub(super) fn resume(&mut self, address: IpAddr, now: Instant) {
         if let Some(own) = self.addresses.get_mut(&address) {
             (own.state, own.had_holder, self.advertise_at) = (State::holder(now), true, now);

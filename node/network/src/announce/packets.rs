@@ -189,16 +189,19 @@ impl Sender {
 /// A node's penalty says how unsuitable it is to hold the address; higher is worse. The penalty byte is 0 if the node releases the address,
 /// and otherwise the node's penalty plus 1. Xebec 0.3 sends only 0 and 1, and reads any other value as 1.
 pub(super) fn advertisements(sender: Sender, claims: &[Claim]) -> impl Iterator<Item = Packet> {
-    claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
-        let mut payload = [MAGIC, &sender.node.to_be_bytes(), &[claims.len() as u8]].concat();
-        for claim in claims {
-            payload.push(claim.penalty.map_or(0, |penalty| penalty + 1));
-            payload.extend(as_ipv6(claim.address).octets());
-        }
-        payload.extend(CLUSTER_MAGIC);
-        payload.extend(sender.cluster.to_be_bytes());
-        Packet { ether_type: ELECTION, to: BROADCAST, payload }
-    })
+    claims.chunks(CLAIMS_PER_PACKET).map(move |claims| advertisement(sender, claims))
+}
+
+/// Encodes one advertisement, with at most `CLAIMS_PER_PACKET` claims.
+pub(super) fn advertisement(sender: Sender, claims: &[Claim]) -> Packet {
+    let mut payload = [MAGIC, &sender.node.to_be_bytes(), &[claims.len() as u8]].concat();
+    for claim in claims {
+        payload.push(claim.penalty.map_or(0, |penalty| penalty + 1));
+        payload.extend(as_ipv6(claim.address).octets());
+    }
+    payload.extend(CLUSTER_MAGIC);
+    payload.extend(sender.cluster.to_be_bytes());
+    Packet { ether_type: ELECTION, to: BROADCAST, payload }
 }
 
 pub(super) fn parse_advertisement(bytes: &[u8]) -> Option<(Sender, Vec<Claim>)> {

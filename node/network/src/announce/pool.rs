@@ -401,17 +401,12 @@ impl Announcer {
             segment.record_held()?;
             let own = (segment.link.mac, Instant::now());
             self.holders.extend(segment.election.held().map(|address| (address, own)));
-            let announcements = outgoing.announce.iter();
-            let announcements = announcements.map(|a| packets::announcement(*a, segment.link.mac));
-            let probes = outgoing.probe.iter().map(|a| packets::probe(*a, segment.link.mac));
             // What drops the holder's broadcasts drops ours too.
             let direct = outgoing.probe.iter().filter_map(|address| {
                 let (to, _) = *self.holders.get(address).filter(|(to, _)| *to != own.0)?;
                 Some(Packet { to, ..packets::probe(*address, segment.link.mac) })
             });
-            for packet in
-                packets::advertisements(self.own, &outgoing.claims).chain(announcements).chain(direct).chain(probes)
-            {
+            for packet in outgoing.packets(self.own, segment.link.mac).chain(direct) {
                 self.advertisements.send(segment.link.index, &packet);
             }
         }

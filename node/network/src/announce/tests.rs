@@ -1,5 +1,7 @@
 //! Tests of address announcements with real packets between network namespaces. The client's kernel verifies the packets.
 
+mod virtual_ip;
+
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
@@ -203,7 +205,8 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
         let address: IpAddr = text.parse().unwrap();
         let hold = |node: usize, release: bool| {
             nodes[node].block_on(move || async move {
-                let mut held = VirtualIp::open(address, None).unwrap();
+                let mut held = VirtualIp::open(address, None, 1).unwrap();
+                held.follow();
                 held.hold().await.unwrap();
                 held.hold().await.unwrap();
                 if release {
@@ -239,6 +242,16 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
     }
 }
 
+async fn hold_until_error(address: &mut VirtualIp) -> super::AnnounceError {
+    for _ in 0..40 {
+        if let Err(error) = address.hold().await {
+            return error;
+        }
+        tokio::time::sleep(VirtualIp::RENEW_INTERVAL).await;
+    }
+    panic!("no conflict was noticed");
+}
+
 fn conflicts_are_reported(node: usize) {
     for address in ADDRESSES {
         let expected = format!("{address} is in use by the host with the MAC address 02:00:00:00:00:1{node}");
@@ -260,9 +273,10 @@ fn load_balancer_ip_in_use_by_another_host_is_announced_only_after_that_host_rel
     let _running = announce(&nodes[0], NAMES[0], &services);
     conflicts_are_reported(1);
     for address in ADDRESSES {
-        let held =
-            nodes[0].block_on(move || async move { VirtualIp::open(address.parse().unwrap(), None)?.hold().await });
-        assert!(matches!(held, Err(super::AnnounceError::InUse(..))), "{held:?}");
+        let held = nodes[0].block_on(move || async move {
+            hold_until_error(&mut VirtualIp::open(address.parse().unwrap(), None, 1).unwrap()).await
+        });
+        assert!(matches!(held, super::AnnounceError::InUse(..)), "{held:?}");
         assert_eq!(cached(&client, address), Some(1));
         nodes[1].ip(&format!("addr del {address} dev eth0"));
         eventually("it is taken", || cached(&client, address).filter(|node| *node == 0));

@@ -1,5 +1,8 @@
 //! A virtual IP address that this machine can hold for a time, so that a local program can listen on it. The kernel removes the address
 //! unless it is renewed, so the address does not outlive a killed or frozen process.
+//!
+//! The cluster's leader is the only candidate in the address's [`Election`], which probes, advertises and announces as for a pool address.
+//! A leader that does not hold the address sends empty advertisements, so that its successor probes too.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,11 +10,13 @@ use std::time::Duration;
 use rtnetlink::{AddressAddRequest, Handle};
 use tokio::time::Instant;
 
+use super::candidates::Fitness;
+use super::election::{Election, Outgoing};
 use super::expiring::expiring_address;
 use super::links::Link;
-use super::packets::Mac;
+use super::packets::{Mac, Sender};
 use super::socket::PacketSocket;
-use super::{AnnounceError, announcement_interval, links, packets};
+use super::{AnnounceError, links, packets};
 use crate::kernel::netlink::{connect, step};
 
 /// The lifetime of the virtual IP on its interface. The kernel counts in seconds, and may remove it up to one second late.
@@ -20,30 +25,35 @@ const LIFETIME_SECONDS: u32 = 2;
 /// interface.
 const LABEL: &str = "xebec-vip";
 
-/// The number of probes that [`VirtualIp::probe`] sends. It waits `PROBE_TIMEOUT` after each.
-const PROBES: u32 = 3;
-const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time after which a former holder of the virtual IP can no longer have that address. If the holder was killed, the address has
 /// expired on its interface by then.
 const HANDOVER_TIME: Duration = Duration::from_secs(5);
+/// How long a holder waits for another host's reply to its probes.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A virtual IP address that this machine can take over, with the state of whether it currently holds the address.
+/// A virtual IP address that this machine holds while it leads its cluster.
 pub struct VirtualIp {
     address: IpAddr,
     interface: Option<String>,
+    own: Sender,
     netlink: Handle,
-    socket: PacketSocket,
-    held: Option<Held>,
-    is_handover: bool,
+    advertisements: PacketSocket,
+    /// Whether the cluster's last leader held the address, if that is known.
+    was_held: Option<bool>,
+    term: Option<Term>,
 }
 
-struct Held {
+/// The state of a machine while it leads.
+struct Term {
     link: u32,
-    since: Instant,
-    announce_at: Instant,
-    /// Whether a probe has confirmed that no other host has the virtual IP. The probe is made once this machine has held the address for
-    /// `HANDOVER_TIME`, by when it has expired on a former holder.
-    is_confirmed: bool,
+    election: Election,
+    /// The socket for ARP or NDP.
+    neighbours: PacketSocket,
+    held_since: Option<Instant>,
+    /// For how long the address had been held at the last step. Packets that are waiting have arrived after that.
+    held_for: Option<Duration>,
+    /// The other host that has the address, and when it was last heard.
+    conflict: Option<(Mac, Instant)>,
 }
 
 impl VirtualIp {
@@ -52,14 +62,15 @@ impl VirtualIp {
 
     /// Opens the sockets for a virtual IP. `interface` is used if no interface is in the address's subnet. Needs `CAP_NET_RAW`, and later
     /// `CAP_NET_ADMIN`.
-    pub fn open(address: IpAddr, interface: Option<String>) -> Result<VirtualIp, AnnounceError> {
+    pub fn open(address: IpAddr, interface: Option<String>, cluster_id: u64) -> Result<VirtualIp, AnnounceError> {
         Ok(VirtualIp {
             address,
             interface,
+            own: Sender { node: cluster_id, cluster: cluster_id },
             netlink: connect()?,
-            socket: PacketSocket::open(if address.is_ipv4() { packets::ARP } else { packets::IPV6 })?,
-            held: None,
-            is_handover: false,
+            advertisements: PacketSocket::open(packets::ELECTION)?,
+            was_held: None,
+            term: None,
         })
     }
 
@@ -69,89 +80,132 @@ impl VirtualIp {
         Ok(links::find(&links::read(), address, interface)?.check()?)
     }
 
-    /// Records that another machine of this cluster has held the virtual IP until now. This machine then takes the address immediately, and
-    /// probes for conflicts only a few seconds later. The delay is needed because the previous holder's kernel still answers for the
-    /// address after its process was killed.
-    pub fn expect_handover(&mut self) {
-        self.is_handover = true;
+    /// Records that another machine of this cluster leads. Call it every few seconds while that is so. If that leader holds the address,
+    /// this machine later takes it over at once, and probes only when it has expired there.
+    pub fn follow(&mut self) {
+        // A master of 0.5 sends no advertisements.
+        self.was_held = self.was_held.or(Some(true));
+        self.receive_advertisements();
     }
 
-    /// Probes `link` for an address conflict (RFC 5227), and fails if another host responds for the virtual IP.
-    async fn probe(&self, link: &Link, links: &[Link]) -> Result<(), AnnounceError> {
-        self.socket.waiting();
-        for _ in 0..PROBES {
-            self.socket.send(link.index, &packets::probe(self.address, link.mac));
-            tokio::time::sleep(PROBE_TIMEOUT).await;
-            if let Some(mac) = self.other_holder(link, links) {
-                return Err(AnnounceError::InUse(self.address, mac));
+    fn receive_advertisements(&mut self) {
+        let now = Instant::now();
+        for packet in self.advertisements.waiting() {
+            let Some((sender, claims)) = packets::parse_advertisement(&packet.payload) else {
+                continue;
+            };
+            let claim = claims.into_iter().find(|claim| claim.address == self.address);
+            if sender == self.own {
+                self.was_held = Some(claim.is_some());
+            } else if let Some(claim) = claim
+                && let Some(term) = &mut self.term
+                && term.link == packet.link
+                && sender.is_foreign_to(self.own)
+                && term.election.receive_foreign(claim, self.own.cluster > sender.cluster, now)
+            {
+                term.conflict = Some((packet.from, now));
             }
         }
-        Ok(())
     }
 
-    /// Reads the queued packets and returns the MAC address of another host that uses the address. Responses from this machine's other
-    /// interfaces on the same link are ignored.
-    fn other_holder(&self, link: &Link, links: &[Link]) -> Option<Mac> {
-        let all = self.socket.waiting().into_iter();
-        let asserted = all.filter(|packet| {
-            packet.link == link.index && packets::asserted_address(&packet.payload) == Some(self.address)
-        });
-        asserted.map(|packet| packet.from).find(|mac| links.iter().all(|own| own.mac != *mac))
+    fn begin_term(&self, link: u32, now: Instant) -> Result<Term, AnnounceError> {
+        let neighbours = PacketSocket::open(if self.address.is_ipv4() { packets::ARP } else { packets::IPV6 })?;
+        let mut election = Election::new(self.own.node, now);
+        election.set_candidates(&[(self.address, Fitness::default())].into(), |_| false, now);
+        if self.was_held == Some(true) {
+            election.resume(self.address, now);
+        }
+        Ok(Term { link, election, neighbours, held_since: None, held_for: None, conflict: None })
     }
 
-    /// Adds the virtual IP to the interface or renews it there, and announces it on the network when an announcement is due.
+    /// Probes for the virtual IP until it is known to be free. From then on, adds it to the interface or renews it there, and announces it.
     ///
     /// # Errors
     ///
     /// Returns [`AnnounceError::InUse`] if another machine also has the address. The machine that had the address first keeps it, and that
     /// may be this one, so keep calling this method after that error.
     pub async fn hold(&mut self) -> Result<(), AnnounceError> {
-        let (links, address, now) = (links::read(), self.address, Instant::now());
+        let links = links::read();
+        let address = self.address;
         let link = links::find(&links, address, self.interface.as_deref())?;
         link.check()?;
-        if self.held.as_ref().is_some_and(|held| held.link != link.index) {
+        if self.term.as_ref().is_some_and(|term| term.link != link.index) {
             self.release().await;
         }
-        if self.held.is_none() && !std::mem::take(&mut self.is_handover) {
-            self.probe(link, &links).await?;
+        self.receive_advertisements();
+        let now = Instant::now();
+        let term = self.term.take().map_or_else(|| self.begin_term(link.index, now), Ok)?;
+        let term = self.term.insert(term);
+        let held_before = term.held_since.is_some();
+        let outgoing = term.step(address, &links, now);
+        let conflict = term.conflict;
+        if term.held_since.is_some() {
+            let added = self.request(link.index).replace().execute().await;
+            added.map_err(step(format!("add {address} to {}", link.name)))?;
+            if !held_before {
+                tracing::info!(%address, interface = link.name, "holding the virtual IP address");
+            }
+        } else {
+            self.advertisements.send(link.index, &packets::advertisement(self.own, &[]));
+            if held_before {
+                self.remove(link.index).await;
+            }
         }
-        let added = self.request(link.index).replace().execute().await;
-        added.map_err(step(format!("add {address} to {}", link.name)))?;
-        let held = self.held.get_or_insert_with(|| {
-            tracing::info!(%address, interface = link.name, "holding the virtual IP address");
-            Held { link: link.index, since: now, announce_at: now, is_confirmed: false }
-        });
-        if held.announce_at <= now + Self::RENEW_INTERVAL / 2 {
-            held.announce_at = now + announcement_interval(now - held.since);
-            let packet = packets::announcement(address, link.mac);
-            self.socket.send(link.index, &packet);
+        for packet in outgoing.packets(self.own, link.mac) {
+            self.advertisements.send(link.index, &packet);
         }
-        let (is_settled, is_confirmed) = (now - held.since >= HANDOVER_TIME, held.is_confirmed);
-        held.is_confirmed = is_settled;
-        if !is_settled || is_confirmed && self.other_holder(link, &links).is_none() {
-            return Ok(());
-        }
-        let probed = self.probe(link, &links).await;
-        match (&probed, is_confirmed) {
-            (Ok(()), _) => {}
-            (Err(_), false) => self.release().await,
-            // The reply keeps the conflict in sight for the next call.
-            (Err(_), true) => self.socket.send(link.index, &packets::probe(address, link.mac)),
-        }
-        probed
+        conflict.map_or(Ok(()), |(host, _)| Err(AnnounceError::InUse(address, host)))
     }
 
-    /// Removes the virtual IP address from the interface, if this machine holds it. If the removal fails, the address expires by itself.
+    /// Gives the virtual IP address up, if this machine holds it or probes for it.
     pub async fn release(&mut self) {
-        let Some(held) = self.held.take() else {
+        let Some(term) = self.term.take() else {
             return;
         };
-        let message = self.request(held.link).message_mut().clone();
+        self.was_held = Some(term.held_since.is_some());
+        if term.held_since.is_some() {
+            self.remove(term.link).await;
+        }
+    }
+
+    /// Removes the address from the interface. If that fails, the address expires by itself.
+    async fn remove(&self, link: u32) {
+        let message = self.request(link).message_mut().clone();
         let _ = self.netlink.address().del(message).execute().await;
         tracing::info!(address = %self.address, "released the virtual IP address");
     }
 
     fn request(&self, link: u32) -> AddressAddRequest {
         expiring_address(&self.netlink, link, self.address, LABEL, LIFETIME_SECONDS)
+    }
+}
+
+impl Term {
+    /// Runs the election. A holder ignores other hosts while its predecessor may still respond, and then probes and yields to them. After
+    /// that it only reports them, because they came later.
+    fn step(&mut self, address: IpAddr, links: &[Link], now: Instant) -> Outgoing {
+        let is_handover = self.held_for.is_some_and(|time| time < HANDOVER_TIME);
+        let is_confirmed = self.held_for.is_some_and(|time| time >= HANDOVER_TIME + REPLY_TIMEOUT);
+        let from_other_host = self.neighbours.waiting().into_iter().find(|packet| {
+            packet.link == self.link
+                && packets::asserted_address(&packet.payload) == Some(address)
+                && links.iter().all(|own| own.mac != packet.from)
+        });
+        if let Some(packet) = from_other_host.filter(|_| !is_handover) {
+            self.conflict = Some((packet.from, now));
+            if !is_confirmed {
+                self.election.conflict(address, now);
+            }
+        }
+        let mut outgoing = self.election.step(now);
+        self.held_since = self.election.holds(address).then_some(self.held_since.unwrap_or(now));
+        self.held_for = self.held_since.map(|since| now - since);
+        if let Some(held_for) = self.held_for {
+            self.conflict.take_if(|(_, heard)| now - *heard >= REPLY_TIMEOUT);
+            if held_for >= HANDOVER_TIME && (!is_confirmed || self.conflict.is_some()) {
+                outgoing.probe.push(address);
+            }
+        }
+        outgoing
     }
 }
