@@ -71,6 +71,16 @@ pub enum NetworkError {
         /// The cluster CIDR or service CIDR that contains the device's address.
         range: IpNet,
     },
+    /// A route of the machine overlaps the cluster's pod or Service range.
+    #[error("the route to {network} on the device {device} overlaps the cluster's range {range}")]
+    OverlappingRoute {
+        /// The name of the route's device.
+        device: String,
+        /// The route's destination.
+        network: IpNet,
+        /// The range of pods or Services.
+        range: IpNet,
+    },
     /// Another program's device or socket has the port of a tunnel.
     #[error("the UDP port of the device {0} is in use")]
     TunnelPortInUse(&'static str),

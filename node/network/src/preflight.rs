@@ -42,7 +42,10 @@ impl Preflight {
         let config = self.config();
         let observed = async { Observed::read(&connect()?).await };
         let observed = observed.await.unwrap_or_default();
-        let overlap = routes::overlapping_network(&(&config).into(), &observed).filter(|_| config.pod_network);
+        let ranges = routes::RoutesConfig::from(&config);
+        let overlap = routes::overlapping_network(&ranges, &observed)
+            .or_else(|| routes::enclosing_network(&ranges, &observed))
+            .filter(|_| config.pod_network);
         let interface =
             config.interface.clone().filter(|name| config.backend != Backend::None && observed.named(name).is_none());
         let mut fatal = in_new_namespace(|| try_parts(config)).unwrap_or_default();

@@ -59,7 +59,7 @@ pub(crate) fn fix(error: &NetworkError) -> Option<String> {
             "give each node an address of its own with --node-ip or --network-interface".to_owned()
         }
         NetworkError::OverlappingPodCidr { .. } => "delete one of the two Nodes, and let it join again".to_owned(),
-        NetworkError::OverlappingNetwork { device, .. } => format!(
+        NetworkError::OverlappingNetwork { device, .. } | NetworkError::OverlappingRoute { device, .. } => format!(
             "renumber that network, or create the cluster with another --cluster-cidr or --service-cidr; only if a former CNI \
              provider has left the device {device}, delete it"
         ),

@@ -34,7 +34,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-pub(crate) use self::conflicts::overlapping_network;
+pub(crate) use self::conflicts::{enclosing_network, overlapping_network};
 use self::kernel::Reconciler;
 pub(crate) use self::kernel::{check_support, remove};
 pub(crate) use self::nodes::{NodeAliases, Nodes, aliases, watch_nodes};

@@ -90,6 +90,23 @@ impl Observed {
         let defaults = self.routes.iter().filter(|r| r.to.prefix_len() == 0);
         self.link(defaults.min_by_key(|r| (r.to.addr().is_ipv6(), r.metric))?.device?)
     }
+
+    /// Fails if a route to the pods in `range` would lock the machine out, by hiding the part of its uplink's subnet that has the machine
+    /// or its gateway. A narrower subnet wins by itself.
+    pub(crate) fn check_keeps_uplink(&self, range: IpNet) -> Result<(), NetworkError> {
+        let Some(link) = self.uplink() else {
+            return Ok(());
+        };
+        let defaults = self.routes.iter().filter(|route| route.to.prefix_len() == 0);
+        let has_gateway = defaults.filter_map(|route| route.via).any(|gateway| range.contains(&gateway));
+        let mut networks = self.addresses.iter().filter(|found| found.device == link.index).map(|found| found.address);
+        match networks.find(|network| network.contains(&range) && (has_gateway || range.contains(&network.addr()))) {
+            Some(network) => {
+                Err(NetworkError::OverlappingRoute { device: link.name.clone(), network: network.trunc(), range })
+            }
+            None => Ok(()),
+        }
+    }
 }
 
 impl From<LinkMessage> for Link {

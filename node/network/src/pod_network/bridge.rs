@@ -71,6 +71,7 @@ pub(super) async fn reconcile(
     last_mtu: Option<u32>,
 ) -> Result<u32, NetworkError> {
     let mut observed = Observed::read(handle).await?;
+    plan.subnets.iter().try_for_each(|subnet| observed.check_keeps_uplink(subnet.pod_cidr))?;
     let mtu = pod_mtu(&observed).or(last_mtu);
     let mtu = mtu.or(observed.named(BRIDGE).map(|bridge| bridge.mtu));
     let has_ipv6 = plan.subnet(IpFamily::V6).is_some();

@@ -87,7 +87,10 @@ impl Reconciler<'_> {
         let tunnels = FAMILIES.iter().filter_map(|family| observed.named(vxlan::device(*family)));
         self.tunnels = tunnels.map(|link| link.index).collect();
         outcome = outcome.and(self.wireguard(&mut observed, source, findings).await);
-        let routed = self.change_routes(self.plan.changes(findings, &observed, source)).await;
+        let (stale, mut missing) = self.plan.changes(findings, &observed, source);
+        of_peers = of_peers.and(missing.iter().try_for_each(|route| observed.check_keeps_uplink(route.to)));
+        missing.retain(|route| observed.check_keeps_uplink(route.to).is_ok());
+        let routed = self.change_routes((stale, missing)).await;
         self.plan.unreachable = self.plan.unreachable.take().or(of_peers.and(routed).err());
         outcome.and(guard)
     }

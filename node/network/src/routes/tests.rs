@@ -109,3 +109,52 @@ fn only_a_valid_key_is_accepted_for_the_wireguard_configuration() {
         assert!(!wireguard::is_key(&text), "{text}");
     }
 }
+
+#[test]
+fn pod_cidr_that_is_the_machines_lan_is_reported_and_not_routed() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let node = Namespace::new();
+    let router = Namespace::new();
+    node.plug("uplink", &router);
+    node.sh("ip addr add 10.42.1.7/24 dev uplink; ip route add default via 10.42.1.1");
+    let expected = "the route to 10.42.1.0/24 on the device uplink overlaps the cluster's range 10.42.1.0/24";
+    let all = nodes(&[("a", "10.42.0.0/24", "10.42.1.7"), ("b", "10.42.1.0/24", "10.42.1.8")]);
+    assert_eq!(round(&node, "a", all, Source::Api), format!("peer: {expected}"));
+
+    let directory = tempfile::tempdir().unwrap();
+    let network = crate::testbed::network(directory.path(), &["10.42.1.0/24"]);
+    let configured = node.block_on(|| async move { crate::testbed::configure(&network).await });
+    assert_eq!(configured.unwrap_err().to_string(), expected);
+    assert!(node.sh("ip route get 10.42.1.1").starts_with("10.42.1.1 dev uplink"));
+}
+
+#[test]
+fn routes_of_the_machine_that_overlap_a_range_are_found() {
+    use rtnetlink::packet_route::route::RouteProtocol;
+
+    use crate::kernel::netlink::{Link, Observed, Route};
+
+    let config = RoutesConfig { service_cidrs: vec!["10.43.0.0/16".parse().unwrap()], ..RoutesConfig::default() };
+    for (to, device, is_inside, encloses) in [
+        ("10.43.200.0/24", "tun0", true, false),
+        ("10.0.0.0/8", "tun0", false, true),
+        ("0.0.0.0/1", "tun0", false, false),
+        ("10.43.0.10/32", "nodelocaldns", false, false),
+        ("10.43.0.0/16", "xebec0", false, false),
+    ] {
+        let route = Route {
+            to: to.parse().unwrap(),
+            via: None,
+            device: Some(0),
+            protocol: RouteProtocol::Static,
+            metric: 0,
+            mtu: None,
+        };
+        let link = Link { name: device.into(), ..Link::default() };
+        let observed = Observed { links: vec![link], addresses: Vec::new(), routes: vec![route] };
+        assert_eq!(overlapping_network(&config, &observed).is_some(), is_inside, "{to}");
+        assert_eq!(enclosing_network(&config, &observed).is_some(), encloses, "{to}");
+    }
+}
