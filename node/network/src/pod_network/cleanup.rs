@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rtnetlink::Handle;
 
-use super::{BRIDGE, cni, dns_addresses, firewall, firewalld, rules, sysctls};
+use super::{BRIDGE, CNI_RESULTS, cni, dns_addresses, firewall, firewalld, rules, sysctls};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Observed, connect, step};
@@ -42,9 +42,22 @@ async fn remove_network(handle: &Handle, agent_dir: &Path) -> Result<(), Network
     }
     firewalld::remove(agent_dir).await?;
     routes::remove(handle).await?;
+    remove_bandwidth_devices(handle, Path::new(CNI_RESULTS)).await?;
     if let Some(bridge) = Observed::read(handle).await?.named(BRIDGE) {
         let removed = handle.link().del(bridge.index).execute().await;
         removed.map_err(step(format!("remove {BRIDGE}")))?;
+    }
+    Ok(())
+}
+
+/// Removes the devices that the CNI plugin `bandwidth` has created for this network's pods. Unlike a veth, they outlast their pod.
+pub(super) async fn remove_bandwidth_devices(handle: &Handle, cni_results: &Path) -> Result<(), NetworkError> {
+    let recorded = cni::recorded_devices(cni_results);
+    for link in Observed::read(handle).await?.links {
+        if link.name.starts_with("bwp") && recorded.contains(&link.name) {
+            let removed = handle.link().del(link.index).execute().await;
+            removed.map_err(step(format!("remove {}", link.name)))?;
+        }
     }
     Ok(())
 }

@@ -105,3 +105,20 @@ fn rules_that_the_owner_adds_after_the_start_come_before_the_defaults_for_pods()
     assert_eq!(forward(), "DROP RETURN XEBEC-FORWARD DROP\n");
     assert_eq!(source(&client, &outside, "[2001:db8::1]:9"), "2001:db8::50");
 }
+
+#[test]
+fn cleanup_removes_the_bandwidth_devices_of_its_own_pods_only() {
+    if let Some(reason) = testbed::missing(&["ip"]) {
+        return testbed_core::skip::because(&reason);
+    }
+    let results = tempfile::tempdir().unwrap();
+    let record = r#"{"result": {"interfaces": [{"name": "eth0"}, {"name": "bwp1"}]}}"#;
+    std::fs::write(results.path().join("xebec-1234-eth0"), record).unwrap();
+    let node = Namespace::new();
+    node.sh("for name in eth0 bwp1 bwp2; do ip link add $name type bridge; done");
+    let removed = node.block_on(|| async move {
+        super::cleanup::remove_bandwidth_devices(&crate::kernel::netlink::connect()?, results.path()).await
+    });
+    removed.unwrap();
+    assert_eq!(node.sh("ip -br link show type bridge | cut -d ' ' -f 1"), "eth0\nbwp2\n");
+}
