@@ -31,6 +31,9 @@ pub struct NodeArgs {
     /// Backend of the service proxy: nftables, or iptables-restore with kube-proxy's chains.
     #[arg(long, value_enum, default_value_t = ProxyMode::Nftables)]
     pub proxy_mode: ProxyMode,
+    /// Open NodePorts only at the node's addresses in these ranges, or with "primary" only at its InternalIPs [default: all addresses].
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub nodeport_addresses: Vec<node::NodePortAddresses>,
     /// Stop this node's replaceable pods when no master has been reachable for as long as the cluster waits before it replaces
     /// them, so that their replacements can start safely, including those of StatefulSets.
     #[arg(long)]
@@ -84,6 +87,7 @@ impl NodeArgs {
         config.cadvisor_port = self.cadvisor_port;
         config.proxy_healthz_port = self.proxy_healthz_port;
         config.proxy_mode = self.proxy_mode.into();
+        config.node_port_addresses.clone_from(&self.nodeport_addresses);
         config.self_fence = self.self_fence;
         config.offline_key_file = self.offline_start.then(|| self.offline_key_file.clone());
     }

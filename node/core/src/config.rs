@@ -15,7 +15,7 @@ use cluster_settings::ClusterSettings;
 use features::Features;
 use health::Health;
 use ipnet::{IpNet, Ipv4Net};
-use node_network::{Backend, ProxyMode};
+use node_network::{Backend, NodePortAddresses, ProxyMode};
 use tokio::sync::watch;
 
 pub use self::kubelet::{
@@ -178,6 +178,8 @@ pub struct AgentConfig {
     pub load_balancer: bool,
     /// The packet filter, nftables or iptables, for which the service proxy writes its rules.
     pub proxy_mode: ProxyMode,
+    /// The addresses at which NodePorts are open; all if it is empty.
+    pub node_port_addresses: Vec<NodePortAddresses>,
     /// The settings that the agent has in common with a kubelet.
     pub kubelet: KubeletConfig,
     /// The container runtime and its registries.
@@ -250,6 +252,7 @@ impl AgentConfig {
             dns: true,
             load_balancer: true,
             proxy_mode: ProxyMode::default(),
+            node_port_addresses: Vec::new(),
             kubelet: KubeletConfig::default(),
             runtime: RuntimeConfig::default(),
             local_storage_path: None,

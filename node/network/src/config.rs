@@ -36,6 +36,31 @@ pub enum ProxyMode {
     Iptables,
 }
 
+/// One value of `--nodeport-addresses`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodePortAddresses {
+    /// The node's InternalIPs.
+    Primary,
+    /// The node's addresses in this range.
+    Within(IpNet),
+}
+
+/// A value of `--nodeport-addresses` is malformed.
+#[derive(Debug, thiserror::Error)]
+#[error("expected a CIDR such as 192.0.2.0/24, or primary")]
+pub struct InvalidNodePortAddresses;
+
+impl std::str::FromStr for NodePortAddresses {
+    type Err = InvalidNodePortAddresses;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim() {
+            "primary" => Ok(Self::Primary),
+            range => range.parse().map(Self::Within).map_err(|_| InvalidNodePortAddresses),
+        }
+    }
+}
+
 /// How packets reach the pods of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Backend {
@@ -105,6 +130,8 @@ pub struct Config {
     pub load_balancer: bool,
     /// The proxy mode, which selects whether the rules for Services are written with nftables or with iptables.
     pub proxy_mode: ProxyMode,
+    /// The addresses at which NodePorts are open. As with kube-proxy, a family without an entry is not restricted.
+    pub node_port_addresses: Vec<NodePortAddresses>,
     /// The port of the proxy's `/healthz` and `/livez`; 0 for none.
     pub proxy_healthz_port: u16,
     /// Where the proxy serves `/metrics` and `/proxyMode`.
@@ -112,6 +139,18 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the ranges of `--nodeport-addresses`.
+    pub(crate) fn node_port_cidrs(&self) -> Vec<IpNet> {
+        let mut ranges = Vec::new();
+        for addresses in &self.node_port_addresses {
+            match addresses {
+                NodePortAddresses::Primary => ranges.extend(self.node_ips.iter().copied().map(IpNet::from)),
+                NodePortAddresses::Within(range) => ranges.push(*range),
+            }
+        }
+        ranges
+    }
+
     /// The cluster's address families, the primary first.
     pub fn families(&self) -> Vec<IpFamily> {
         let cidrs = self.cluster_cidrs.iter();

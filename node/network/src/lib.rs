@@ -43,7 +43,7 @@ mod watch_failures;
 
 pub use agent::NodeAgent;
 pub use announce::{AnnounceError, POOL_STANDBY_COMMAND, VirtualIp, pool_standby};
-pub use config::{Backend, Config};
+pub use config::{Backend, Config, InvalidNodePortAddresses, NodePortAddresses};
 pub use dns::{
     COMMAND as CLUSTER_DNS_COMMAND, DnsError, cluster_dns_metrics, halt as stop_cluster_dns, host_resolv_conf,
     serve_cluster_dns,

@@ -64,6 +64,8 @@ pub struct ProxyConfig {
     pub cluster_cidr: IpNet,
     /// The CIDR ranges of cluster IPs. Traffic to an address in these ranges that no Service has is rejected.
     pub service_cidrs: Vec<IpNet>,
+    /// The ranges of the addresses at which NodePorts are open. If there is none, they are open at all addresses.
+    pub node_port_cidrs: Vec<IpNet>,
     /// The address of the cluster DNS, if each node serves DNS itself. The proxy writes no rule for this address while the DNS Service has
     /// no selector.
     pub cluster_dns: Option<IpAddr>,
@@ -85,10 +87,19 @@ impl ProxyConfig {
                 node_ip: family.address(&config.node_ips),
                 cluster_cidr: *cluster_cidr,
                 service_cidrs: if services { family.cidrs(&config.service_cidrs) } else { Vec::new() },
+                node_port_cidrs: family.cidrs(&config.node_port_cidrs()),
                 cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
             }
         };
         config.cluster_cidrs.iter().map(of).collect()
+    }
+
+    /// Returns `rule` once for each range in which NodePorts are open. `destination` is the syntax that matches such a range.
+    fn at_node_port_addresses(&self, destination: &str, rule: &str) -> Vec<String> {
+        if self.node_port_cidrs.is_empty() {
+            return vec![rule.to_owned()];
+        }
+        self.node_port_cidrs.iter().map(|range| format!("{destination} {range} {rule}")).collect()
     }
 
     fn family(&self) -> IpFamily {
@@ -110,6 +121,7 @@ impl ProxyConfig {
             node_ip: node.parse().ok(),
             cluster_cidr: pods.parse().expect("a CIDR"),
             service_cidrs: vec![services.parse().expect("a CIDR")],
+            node_port_cidrs: Vec::new(),
             cluster_dns: dns.parse().ok(),
         }
     }

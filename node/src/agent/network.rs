@@ -69,6 +69,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
             pod_network,
             has_bandwidth_plugin,
             proxy_mode: config.proxy_mode,
+            node_port_addresses: config.node_port_addresses.clone(),
             proxy_healthz_port: config.proxy_healthz_port,
         },
         client: agent.client.clone(),

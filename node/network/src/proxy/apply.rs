@@ -43,13 +43,14 @@ pub(crate) async fn run(configs: Vec<ProxyConfig>, mut inputs: ProxyInputs) -> R
     let mut progress = inputs.services.progress();
     let mut watch = Watch::new(first.mode)?;
     let mut start = Startup::new(inputs.saved.take(), watch.has_rules(first.family()).await);
+    let node_port_cidrs = configs.iter().flat_map(|config| config.node_port_cidrs.clone()).collect();
     let mut proxy = Proxy {
         kernels: configs.into_iter().map(Kernel::new).collect(),
         addresses: addresses::reachable(),
         ..Proxy::default()
     };
     let mut address_timer = interval(POLL_PERIOD);
-    let mut checks = HealthChecks::new(inputs.health.clone(), inputs.agent.clone());
+    let mut checks = HealthChecks::new(inputs.health.clone(), inputs.agent.clone(), node_port_cidrs);
     let mut backoff = Backoff::new(FIRST_RETRY, POLL_PERIOD);
     let mut next_restore = tokio::time::Instant::now();
     loop {

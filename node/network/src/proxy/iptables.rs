@@ -185,7 +185,9 @@ impl Builder<'_> {
         if planned.port.node_port != 0 {
             let packets = to_node_port(planned);
             let rule = format!("-m addrtype --dst-type LOCAL {packets} -j {how}");
-            self.filter(SERVICES, rule);
+            for rule in self.config.at_node_port_addresses("-d", &rule) {
+                self.filter(SERVICES, rule);
+            }
         }
     }
 
@@ -227,7 +229,9 @@ impl Builder<'_> {
         }
         if planned.port.node_port != 0 {
             let packets = to_node_port(planned);
-            self.nat(NODE_PORTS, format!("{packets} -j {entry}"));
+            for rule in self.config.at_node_port_addresses("-d", &format!("{packets} -j {entry}")) {
+                self.nat(NODE_PORTS, rule);
+            }
         }
     }
 

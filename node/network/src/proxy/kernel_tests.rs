@@ -264,6 +264,32 @@ fn node_ports_work_on_every_node_address() {
 }
 
 #[test]
+fn nodeport_addresses_restrict_node_ports_but_not_host_ports() {
+    each_mode(false, |testbed| {
+        let flags = crate::Config {
+            node_ips: vec![[192, 0, 2, 2].into()],
+            node_port_addresses: ["primary", "192.0.2.8/30", "fd00::/64"].map(|text| text.parse().unwrap()).into(),
+            ..crate::Config::default()
+        };
+        let node_port_cidrs = IpFamily::V4.cidrs(&flags.node_port_cidrs());
+        *testbed.kernel.lock() = Some(Kernel::new(ProxyConfig { node_port_cidrs, ..config(testbed.mode) }));
+        testbed.node.sh("ip addr add 192.0.2.9/24 dev uplink; ip addr add 192.0.2.50/24 dev uplink");
+        testbed.serve(web(), &[0], vec![udp_host_port(5140, 1)]);
+        for open in ["192.0.2.2:30080", "192.0.2.9:30080"] {
+            assert_eq!(ask(&testbed.outside, open).expect(open).0, 0);
+        }
+        for (from, closed) in [(&testbed.outside, "192.0.2.50:30080"), (&*testbed.node, "127.0.0.1:30080")] {
+            assert_eq!(ask(from, closed).expect_err(closed).kind(), ErrorKind::ConnectionRefused);
+        }
+        assert!(talk(&talker(&testbed.outside, "192.0.2.50:5140")).starts_with("1 "));
+
+        testbed.serve(web(), &[], Vec::new());
+        let _daemon = testbed.node.run(|| TcpListener::bind("192.0.2.50:30080").expect("listen"));
+        testbed.outside.run(|| connect("192.0.2.50:30080")).expect("the port is the host's at that address");
+    });
+}
+
+#[test]
 fn connections_to_services_without_endpoints_are_refused_at_once() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[], Vec::new());

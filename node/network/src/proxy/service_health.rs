@@ -4,6 +4,7 @@
 //! Upstream: `pkg/proxy/healthcheck/service_health.go`.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,6 +12,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use ipnet::IpNet;
 use node_io::connections;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -18,6 +20,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::health::Health;
 use super::plan::HealthCheck;
 use crate::agent::NodeAgent;
+use crate::family::IpFamily;
 use crate::services::Key;
 
 /// The response header that tells load balancers with weighting how much of the traffic this node can take.
@@ -27,6 +30,7 @@ const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-we
 pub(super) struct HealthChecks {
     health: Health,
     agent: Arc<dyn NodeAgent>,
+    node_port_cidrs: Vec<IpNet>,
     open: BTreeMap<Key, Listener>,
 }
 
@@ -45,8 +49,8 @@ impl Drop for Listener {
 }
 
 impl HealthChecks {
-    pub(super) fn new(health: Health, agent: Arc<dyn NodeAgent>) -> HealthChecks {
-        HealthChecks { health, agent, open: BTreeMap::new() }
+    pub(super) fn new(health: Health, agent: Arc<dyn NodeAgent>, node_port_cidrs: Vec<IpNet>) -> HealthChecks {
+        HealthChecks { health, agent, node_port_cidrs, open: BTreeMap::new() }
     }
 
     /// Opens and closes the Services' health check node ports to match `desired`. If a port cannot be opened because it is in use, the next
@@ -88,9 +92,22 @@ impl HealthChecks {
         let state = HandlerState { service: key.clone(), endpoints: endpoints.clone(), health: self.health.clone() };
         let router = Router::new().fallback(respond).with_state(state);
         let stop = CancellationToken::new();
-        let server = connections::serve(listener, router, stop.clone());
+        let ranges = self.node_port_cidrs.clone();
+        let server = connections::accept(listener, stop.clone(), move |stream| {
+            let is_open = stream.local_addr().is_ok_and(|own| has_node_ports(own.ip().to_canonical(), &ranges));
+            let serving = connections::speak(stream, router.clone(), |_| {});
+            async move {
+                if is_open {
+                    serving.await;
+                }
+            }
+        });
         Ok(Listener { port: check.port, endpoints, server: tokio::spawn(server), _stop: stop.drop_guard() })
     }
+}
+
+fn has_node_ports(address: IpAddr, ranges: &[IpNet]) -> bool {
+    IpFamily::of(address).cidr(ranges).is_none() || ranges.iter().any(|range| range.contains(&address))
 }
 
 #[derive(Clone)]
@@ -146,7 +163,7 @@ mod tests {
     }
 
     async fn open_move_and_close() {
-        let mut checks = HealthChecks::new(Health::new(), Arc::new(NoAgent));
+        let mut checks = HealthChecks::new(Health::new(), Arc::new(NoAgent), Vec::new());
         let (port, key) = (testbed_core::free_port().expect("a port"), ("ns".to_owned(), "web".to_owned()));
         let desired = |endpoints| BTreeMap::from([(key.clone(), HealthCheck { port, endpoints })]);
         checks.sync(&desired(2)).await;
@@ -164,5 +181,8 @@ mod tests {
         assert!(next.contains("\"name\": \"api\""), "{next}");
         checks.sync(&BTreeMap::new()).await;
         assert_eq!(ask(port).await, None);
+        checks.node_port_cidrs = vec!["192.0.2.0/24".parse().unwrap()];
+        checks.sync(&desired(2)).await;
+        assert_eq!(ask(port).await.unwrap_or_default(), "", "it responds outside of --nodeport-addresses");
     }
 }

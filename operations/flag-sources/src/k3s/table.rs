@@ -210,10 +210,10 @@ const SCHEDULER: &[Row] = &[
 
 #[rustfmt::skip]
 const PROXY: &[Row] = &[
-    ("proxy-mode=nftables proxy-mode=iptables", Same),
+    ("proxy-mode=nftables proxy-mode=iptables nodeport-addresses", Same),
     ("metrics-bind-address", Address("proxy-metrics-address", 10249)),
-    ("nodeport-addresses=0.0.0.0/0 iptables-localhost-nodeports=true", Needless("NodePorts are open on all addresses")),
-    ("nodeport-addresses iptables-localhost-nodeports", Refused("NodePorts would be open on more addresses; use a firewall")),
+    ("iptables-localhost-nodeports=true", Needless("NodePorts are open at 127.0.0.1 by default")),
+    ("iptables-localhost-nodeports", Refused("NodePorts would be open at 127.0.0.1; use --nodeport-addresses")),
     ("config", Refused("restrictions in the file would not apply; give its settings as flags")),
 
     ("proxy-mode ipvs-*", Needless("there is no IPVS mode; the proxy uses nftables")),

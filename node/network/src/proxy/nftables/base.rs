@@ -6,6 +6,9 @@ use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::proxy::ProxyConfig;
 
+/// The start of a rule that looks up the protocol and port of a packet to one of this node's addresses.
+const LOCAL_PORT: &str = "fib daddr type local meta l4proto . th dport";
+
 /// Returns the proxy's nftables rules for a cluster without Services.
 pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
     let mut set = sets(config.family());
@@ -32,6 +35,11 @@ pub(super) fn sets(family: IpFamily) -> Ruleset {
     set
 }
 
+/// Returns the rules that apply `lookup` to the packets at addresses with NodePorts.
+fn node_ports(config: &ProxyConfig, lookup: &str) -> Vec<String> {
+    config.at_node_port_addresses(&format!("{} daddr", config.family().nft()), &format!("{LOCAL_PORT} {lookup}"))
+}
+
 /// Adds the chains that translate packets for Services to their endpoints.
 fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, pods) = (config.family().nft(), config.cluster_cidr);
@@ -45,10 +53,11 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
         Some(format!("{ip} daddr @pool-addresses return")),
         // The kernel does not route from ::1 to a pod.
         (config.family() == IpFamily::V6).then(|| "ip6 daddr ::1 return".to_owned()),
-        Some("fib daddr type local meta l4proto . th dport vmap @service-node-ports".to_owned()),
-        Some("fib daddr type local meta l4proto . th dport vmap @host-ports".to_owned()),
     ];
-    set.fixed_chain("services", masqueraded.chain(services.into_iter().flatten()).collect());
+    let mut services: Vec<String> = masqueraded.chain(services.into_iter().flatten()).collect();
+    services.extend(node_ports(config, "vmap @service-node-ports"));
+    services.push(format!("{LOCAL_PORT} vmap @host-ports"));
+    set.fixed_chain("services", services);
     for (hook, priority) in [("prerouting", "dstnat"), ("output", "-100")] {
         let specification = format!("type nat hook {hook} priority {priority}; policy accept;");
         set.hook(&format!("nat-{hook}"), &specification, rules(["jump services".to_owned()]));
@@ -89,13 +98,13 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     set.fixed_chain("refuse", rules(refuse.map(str::to_owned)));
     let refused = [
         format!("{ip} daddr . meta l4proto . th dport @no-endpoint-ips goto refuse"),
-        "fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse".to_owned(),
         format!("{pool_ports} fib daddr type local goto refuse"),
         format!("{pool_ports} {ip} saddr != {pods} fib saddr type != local goto refuse"),
     ];
     let unallocated =
         config.service_cidrs.iter().map(|cidr| format!("{ip} daddr {cidr} oifname \"{BRIDGE}\" goto refuse"));
-    set.fixed_chain("no-endpoints", refused.into_iter().chain(unallocated).collect());
+    let unserved = node_ports(config, "@no-endpoint-node-ports goto refuse");
+    set.fixed_chain("no-endpoints", refused.into_iter().chain(unserved).chain(unallocated).collect());
     for hook in ["input", "forward", "output"] {
         let specification = format!("type filter hook {hook} priority filter; policy accept;");
         let jump = rules(["ct state new jump no-endpoints".to_owned()]);
