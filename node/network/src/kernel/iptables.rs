@@ -175,6 +175,40 @@ impl<'a> Saved<'a> {
         })
     }
 
+    /// Returns the index of the rule in one of the host's chains that no packet gets past.
+    fn final_rule(&self, table: &str, chain: &str) -> Option<usize> {
+        if table == "filter" {
+            return self.catch_all(chain);
+        }
+        self.rules(table, chain)
+            .iter()
+            .position(|rule| matches!(unconditional_target(rule), Some("ACCEPT" | "RETURN" | "DNAT")))
+    }
+
+    /// Returns whether `jump`, which leads from one of the host's chains to Xebec's, comes after the owner's specific rules, before a
+    /// catch-all, and nowhere else. The owner's rules thus apply first, even those appended later, as by `ufw enable`.
+    pub(crate) fn is_behind_owner(&self, jump: [&str; 3]) -> bool {
+        let [table, chain, _] = jump;
+        let end = self.final_rule(table, chain).unwrap_or(self.rules(table, chain).len());
+        matches!(self.positions(jump)[..], [position] if position + 1 == end)
+    }
+
+    /// Returns the lines for `iptables-restore` after which [`Self::is_behind_owner`] holds.
+    pub(crate) fn move_behind_owner(&self, jump: [&str; 3]) -> String {
+        if self.is_behind_owner(jump) {
+            return String::new();
+        }
+        let [table, chain, rule] = jump;
+        let present = self.positions(jump);
+        let deletions = format!("-D {chain} {rule}\n").repeat(present.len());
+        // Without a catch-all, appending is also right if another program has added rules since they were read.
+        let Some(end) = self.final_rule(table, chain) else {
+            return format!("{deletions}-A {chain} {rule}\n");
+        };
+        let preceding = end - present.iter().filter(|position| **position < end).count();
+        format!("{deletions}-I {chain} {} {rule}\n", preceding + 1)
+    }
+
     /// Returns whether a chain consists of the `desired` rules. Only the number of rules and their `-j` targets are compared, because
     /// iptables prints the other parts differently from how they were written.
     pub(crate) fn matches(&self, table: &str, chain: &str, desired: &[String]) -> bool {

@@ -55,7 +55,7 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     let is_whole = |(chain, rules): &(&str, Vec<String>)| {
         saved.matches("filter", chain, rules) && rules.first().is_none_or(|rule| saved.has(["filter", chain, rule]))
     };
-    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| is_in_place(*jump, &saved)) {
+    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| saved.is_behind_owner(*jump)) {
         return Ok(());
     }
     match apply(subnet, &saved).await {
@@ -68,37 +68,13 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Returns the index in one of the host's chains at which the owner's specific rules end: that of a rule that drops all remaining packets,
-/// or else the end of the chain.
-fn end_of_own_rules([table, chain, _]: [&str; 3], saved: &Saved<'_>) -> usize {
-    saved.catch_all(chain).unwrap_or(saved.rules(table, chain).len())
-}
-
-/// Returns whether the iptables rule `jump`, which leads from one of the host's chains to Xebec's, comes after the owner's specific rules
-/// and nowhere else. They thus apply first, even those appended later, as by `ufw enable`.
-fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
-    matches!(saved.positions(jump)[..], [position] if position + 1 == end_of_own_rules(jump, saved))
-}
-
 /// Writes Xebec's chains, and moves the jumps in the same transaction, so that no packet of a pod is dropped meanwhile.
 async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
     let mut text = String::from("*filter\n:XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n");
     for (chain, rules) in chains(subnet) {
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
     }
-    for jump in JUMPS.into_iter().filter(|jump| !is_in_place(*jump, saved)) {
-        let [_, chain, rule] = jump;
-        let present = saved.positions(jump);
-        let end = end_of_own_rules(jump, saved);
-        text.extend(present.iter().map(|_| format!("-D {chain} {rule}\n")));
-        // Without a catch-all, appending is also right if another program has added rules since they were read.
-        if saved.catch_all(chain).is_some() {
-            let preceding = end - present.iter().filter(|position| **position < end).count();
-            text += &format!("-I {chain} {} {rule}\n", preceding + 1);
-        } else {
-            text += &format!("-A {chain} {rule}\n");
-        }
-    }
+    text.extend(JUMPS.map(|jump| saved.move_behind_owner(jump)));
     iptables::restore(subnet.family, &(text + "COMMIT\n")).await
 }
 

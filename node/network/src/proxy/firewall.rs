@@ -6,7 +6,7 @@
 use super::ProxyConfig;
 use super::ProxyMode;
 use super::iptables::{
-    self, JUMPS, MARKER_COMMENT,
+    self, DNAT_JUMPS, JUMPS, MARKER_COMMENT,
     text::{Chains, Tables},
 };
 use super::nftables::{Table, table_name};
@@ -43,8 +43,11 @@ impl Rules {
             }
             ProxyMode::Iptables => {
                 let new = iptables::rules_of(plan, config);
-                let left = Tables::left_behind(&save(family).await?);
-                restore(family, &new.since(&left)).await?;
+                let text = save(family).await?;
+                restore(family, &new.since(&Tables::left_behind(&text))).await?;
+                let saved = Saved::parse(&text);
+                let moves = DNAT_JUMPS.map(|jump| saved.move_behind_owner(jump)).concat();
+                restore(family, &format!("*nat\n{moves}COMMIT\n")).await?;
                 for jump in JUMPS {
                     ensure(family, jump).await?;
                 }
@@ -174,7 +177,12 @@ impl Watch {
     /// mode.
     pub(super) async fn has_rules(&self, family: IpFamily) -> bool {
         match self.kind {
-            Kind::Nftables(_) => nft::has_rules(&table_name(family), "nat-prerouting", "jump services").await,
+            Kind::Nftables(_) => {
+                let table = table_name(family);
+                // The second chain is that of Xebec 0.5.
+                nft::has_rules(&table, "dnat-prerouting", "jump services").await
+                    || nft::has_rules(&table, "nat-prerouting", "jump services").await
+            }
             Kind::Iptables(_) => save(family).await.is_ok_and(|text| is_whole(&text, None)),
         }
     }
@@ -223,7 +231,11 @@ fn is_whole(text: &str, rules: Option<&Rules>) -> bool {
         chains.all(|(chain, rules)| saved.matches(table, chain, rules))
     };
     let chains = match rules {
-        Some(Rules::Iptables(tables)) => has("nat", &tables.nat) && has("filter", &tables.filter),
+        Some(Rules::Iptables(tables)) => {
+            has("nat", &tables.nat)
+                && has("filter", &tables.filter)
+                && DNAT_JUMPS.iter().all(|jump| saved.is_behind_owner(*jump))
+        }
         _ => true,
     };
     chains && JUMPS.iter().all(|jump| saved.has(*jump))

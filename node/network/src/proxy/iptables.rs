@@ -38,6 +38,8 @@ pub(super) const JUMPS: [[&str; 3]; 6] = [
     ["filter", "FORWARD", NEW_CONNECTIONS],
     ["filter", "OUTPUT", NEW_CONNECTIONS],
 ];
+/// The jumps that come after the owner's DNAT rules.
+pub(super) const DNAT_JUMPS: [[&str; 3]; 2] = [JUMPS[0], JUMPS[1]];
 const NEW_CONNECTIONS: &str = "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
 /// The iptables comment that marks rules as those of Xebec's service proxy, and not those of a kube-proxy.
 pub(super) const MARKER_COMMENT: &str = "xebec-services";

@@ -2,6 +2,7 @@
 //! the same tests.
 
 mod families;
+mod owners_rules;
 mod restart;
 mod undone;
 
@@ -127,7 +128,13 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
     node.ip(&format!("link set veth{index} type bridge_slave hairpin on"));
     pod.ip(&format!("addr add {}/24 dev eth0", pod_ip(index)));
     pod.ip("route add default via 10.42.0.1");
-    pod.run(move || {
+    respond_as(&pod, index);
+    pod
+}
+
+/// Starts the server of a test pod in any namespace.
+fn respond_as(host: &Namespace, index: usize) {
+    host.run(move || {
         let tcp = TcpListener::bind("[::]:8080").expect("listen");
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
@@ -148,7 +155,6 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
             }
         });
     });
-    pod
 }
 
 fn connect(to: &str) -> std::io::Result<TcpStream> {

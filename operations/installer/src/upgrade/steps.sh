@@ -116,7 +116,7 @@ forwarding-rules)
     echo list:
     # A rule without a condition is a catch-all, which Xebec's rules still precede.
     { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
-        sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT/p'
+        sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT|^-A (PREROUTING|OUTPUT) .*-j (DNAT|REDIRECT)/p'
     ;;
 node-archive)
     echo list:

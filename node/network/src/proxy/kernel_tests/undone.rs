@@ -58,15 +58,15 @@ const IPTABLES: [&str; 3] =
     ["iptables -F; iptables -t nat -F", "iptables -t nat -D KUBE-SERVICES 2", "iptables -t nat -F OUTPUT"];
 
 /// The agent's tasks, running in the test node's network namespace. Dropping this stops them.
-struct Agent {
-    services: Arc<ServiceCache>,
+pub(super) struct Agent {
+    pub(super) services: Arc<ServiceCache>,
     health: Health,
     _stop: DropGuard,
 }
 
 /// Starts the agent's network tasks while no master responds, so that the tasks get the Services and nodes from the state that the agent
 /// has saved on disk.
-fn start(testbed: &Testbed) -> Agent {
+pub(super) fn start(testbed: &Testbed) -> Agent {
     let (config, mode) = (testbed.network.clone(), testbed.mode);
     let devices = json!({"result": {"interfaces": [{"name": "veth0"}, {"name": "veth1"}, {"name": "veth2"}]}});
     let record = config.cni_results.join("xebec-1234-eth0");
@@ -127,7 +127,7 @@ fn sh(testbed: &Testbed, script: &str) -> String {
 }
 
 /// Waits until `missed` returns `None`, meaning that nothing is missing any more.
-fn eventually(what: &str, mut missed: impl FnMut() -> Option<String>) {
+pub(super) fn eventually(what: &str, mut missed: impl FnMut() -> Option<String>) {
     let begun = Instant::now();
     while let Some(complaint) = missed() {
         assert!(begun.elapsed() < REPAIR_TIMEOUT, "{what}: {complaint}");

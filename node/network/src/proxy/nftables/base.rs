@@ -58,9 +58,11 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     services.extend(node_ports(config, "vmap @service-node-ports"));
     services.push(format!("{LOCAL_PORT} vmap @host-ports"));
     set.fixed_chain("services", services);
-    for (hook, priority) in [("prerouting", "dstnat"), ("output", "-100")] {
-        let specification = format!("type nat hook {hook} priority {priority}; policy accept;");
-        set.hook(&format!("nat-{hook}"), &specification, rules(["jump services".to_owned()]));
+    // Just after the priority of iptables, so that the owner's DNAT rules always come first. The kernel cannot change the priority of a
+    // chain, so another priority needs another name.
+    for hook in ["prerouting", "output"] {
+        let specification = format!("type nat hook {hook} priority -99; policy accept;");
+        set.hook(&format!("dnat-{hook}"), &specification, rules(["jump services".to_owned()]));
     }
 }
 
