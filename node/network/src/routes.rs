@@ -45,7 +45,9 @@ use crate::checkpoint::Checkpoint;
 use crate::config::{Backend, Config};
 use crate::error::NetworkError;
 use crate::kernel::notifications::LinkWatch;
-use crate::report::{POLL_PERIOD, record, report};
+use crate::report::{POLL_PERIOD, fix, report};
+
+pub(crate) const PEERS_FIX: &str = "add a route to it, or correct its --node-ip or the cluster's --network-backend";
 
 /// The part of the configuration that routes depend on.
 #[derive(Debug, Clone, Default)]
@@ -111,7 +113,11 @@ pub(crate) async fn run(
             let paths: plan::Findings = found.borrow_and_update().clone();
             let done = report(&outputs.check, reconciler.round(&nodes, source, &paths)).await;
             let plan = &reconciler.plan;
-            record(&outputs.peers, plan.unreachable.as_ref());
+            let unreachable = plan
+                .unreachable
+                .as_ref()
+                .map(|error| (error.to_string(), fix(error).unwrap_or_else(|| PEERS_FIX.to_owned())));
+            outputs.peers.fail_each(unreachable.into_iter().chain(publish::broken_paths(&plan.peers, &paths)));
             let is_retried = !done || plan.unreachable.is_some();
             let mut published = reconciler.published.clone();
             published.broken = publish::degradation(plan, &paths);

@@ -91,6 +91,9 @@ pub(super) struct Finding {
     pub(super) mtu: Option<u32>,
     #[serde(skip)]
     pub(super) state: State,
+    /// Whether the path passes small probes, but none of any common MTU.
+    #[serde(skip)]
+    pub(super) drops_large_packets: bool,
 }
 
 pub(super) type Findings = BTreeMap<String, Finding>;

@@ -158,29 +158,34 @@ pub(super) fn degradation(plan: &Plan, findings: &Findings) -> Option<String> {
         Some(fix) => format!("{error}. Fix: {fix}"),
         None => error.to_string(),
     });
-    cause.or_else(|| broken_paths(&plan.peers, findings))
+    cause.or_else(|| summary(&broken_paths(&plan.peers, findings)))
 }
 
-/// Returns a message that names the Ready nodes that answer no probes, with the network paths that were tried, or `None` if there are no
-/// such nodes. Nodes that are not Ready are left out, because their own condition reports that.
-fn broken_paths(peers: &[Peer], findings: &Findings) -> Option<String> {
-    let is_broken = |peer: &&Peer| {
-        let finding = findings.get(&peer.name);
-        peer.is_ready && peer.is_probed && finding.is_some_and(|f| f.state == State::Broken)
+/// Returns the cause and the fix for each Ready node that probes do not reach. Nodes that are not Ready are left out, because their own
+/// condition reports that.
+pub(super) fn broken_paths(peers: &[Peer], findings: &Findings) -> Vec<(String, String)> {
+    let problem = |peer: &Peer| {
+        let finding = findings.get(&peer.name).filter(|_| peer.is_ready && peer.is_probed)?;
+        if finding.state == State::Broken {
+            let tried: Vec<_> = peer.candidates.iter().map(|c| describe(c.path, peer)).collect();
+            let fix =
+                format!("let firewalls pass these, and UDP port {} between addresses of the pod network", probe::PORT);
+            return Some((format!("node {} does not answer by {}", peer.name, tried.join(" or ")), fix));
+        }
+        let fix = "raise the MTU of the network between the nodes, or lower that of their interfaces to match it";
+        finding.drops_large_packets.then(|| (format!("only small packets reach node {}", peer.name), fix.to_owned()))
     };
-    let broken: Vec<_> = peers.iter().filter(is_broken).collect();
-    let named = broken.iter().take(MAX_NAMED).map(|peer| {
-        let tried = peer.candidates.iter().map(|c| describe(c.path, peer));
-        let tried = tried.collect::<Vec<_>>().join(" or ");
-        format!("node {} does not answer by {tried}", peer.name)
-    });
-    let mut parts: Vec<_> = named.collect();
-    if broken.len() > MAX_NAMED {
-        parts.push(format!("nor do {} more", broken.len() - MAX_NAMED));
+    peers.iter().filter_map(problem).collect()
+}
+
+/// Returns one message for a condition, with the first causes and the first fix.
+fn summary(problems: &[(String, String)]) -> Option<String> {
+    let (_, fix) = problems.first()?;
+    let mut causes: Vec<_> = problems.iter().take(MAX_NAMED).map(|(cause, _)| cause.clone()).collect();
+    if problems.len() > MAX_NAMED {
+        causes.push(format!("{} more nodes are affected", problems.len() - MAX_NAMED));
     }
-    let (text, port) = (parts.join("; "), probe::PORT);
-    (!broken.is_empty())
-        .then(|| format!("{text}. Let firewalls pass these, and UDP port {port} between addresses of the pod network"))
+    Some(format!("{}. Fix: {fix}", causes.join("; ")))
 }
 
 fn describe(path: Path, peer: &Peer) -> String {

@@ -132,7 +132,9 @@ impl Survey {
                 // Where only the small probe came through, the least size is the best guess.
                 let size = self.options[option.min(self.options.len() - 2)].mtu;
                 self.finding.mtu = (option > 0).then_some(size);
-                self.checks = 0;
+                self.finding.drops_large_packets = found.mtu == 0;
+                // A check with a small probe would not notice the repair, so the next survey follows it.
+                self.checks = if found.mtu == 0 { CHECKS_PER_SURVEY } else { 0 };
                 self.begin(Phase::Check, vec![found], now + period);
             }
             (Phase::Check, Some((_, found))) if self.checks < CHECKS_PER_SURVEY => {

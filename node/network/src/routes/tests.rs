@@ -158,3 +158,21 @@ fn routes_of_the_machine_that_overlap_a_range_are_found() {
         assert_eq!(enclosing_network(&config, &observed).is_some(), encloses, "{to}");
     }
 }
+
+#[test]
+fn path_that_passes_only_small_packets_is_reported_until_it_is_repaired() {
+    let candidates = vec![plan::Candidate { path: plan::Path::Direct, mtu: 1500 }];
+    let pod_cidrs = vec!["10.42.1.0/24".parse().unwrap()];
+    let peer = plan::Peer { candidates, pod_cidrs, is_ready: true, is_probed: true, ..plan::Peer::default() };
+    let mut probing = survey::Survey::new(peer.clone(), plan::Finding::default(), tokio::time::Instant::now());
+    for (path_mtu, problems) in [(1400, 0), (1000, 1), (1500, 0)] {
+        for _ in 0..12 {
+            let probes = probing.advance(probing.due, survey::TIMEOUT, 0).to_vec();
+            for (option, _) in probes.iter().enumerate().filter(|(_, sent)| sent.mtu <= path_mtu) {
+                probing.answer(0, option, true);
+            }
+        }
+        let findings = plan::Findings::from([(peer.name.clone(), probing.finding)]);
+        assert_eq!(publish::broken_paths(std::slice::from_ref(&peer), &findings).len(), problems, "{path_mtu}");
+    }
+}

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{KERNEL_FIX, Shared, TaskResult};
-use crate::routes::{self, Outputs, RoutesConfig};
-
-const PEERS_FIX: &str = "add a route to it, or correct its --node-ip or the cluster's --network-backend";
+use crate::routes::{self, Outputs, PEERS_FIX, RoutesConfig};
 
 impl Shared {
     pub(super) async fn watch_nodes(self: Arc<Self>) -> TaskResult {

@@ -197,7 +197,8 @@ fn broken_network_path_between_nodes_is_reported_until_it_works_again() {
     eventually("the condition", || nodes[0].broken().is_some(), || nodes[0].shown());
     let message = nodes[0].broken().expect("it is broken");
     assert!(message.starts_with("node n2 does not answer by a plain route or VXLAN (UDP 192.0.2.2:8472)"), "{message}");
-    assert!(nodes[0].health.problems().is_empty());
+    let failing: Vec<_> = nodes[0].health.problems().into_iter().map(|problem| problem.check).collect();
+    assert_eq!(failing, ["peer-routes"]);
     filter(&switch, "ip saddr 10.42.0.0/16 drop");
     eventually("its end", || nodes[0].broken().is_none(), || nodes[0].shown());
     nodes[0].reaches(&nodes[1]);
