@@ -10,6 +10,7 @@ mod bridge;
 mod cleanup;
 mod cni;
 mod dns_addresses;
+mod dns_probe;
 mod firewall;
 mod firewalld;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use crate::config::BRIDGE;
 pub(crate) use api_probe::run as probe_api;
 pub(crate) use cleanup::remove;
+pub(crate) use dns_probe::DnsProbe;
 pub(crate) use firewall::add_iptables_hint;
 use ipnet::IpNet;
 #[cfg(any(test, feature = "testbed"))]

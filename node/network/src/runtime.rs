@@ -32,6 +32,8 @@ use crate::service_cidrs::ServiceCidrs;
 use crate::services::ServiceCache;
 
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
+const DNS_FIX: &str =
+    "let the host's firewall accept port 53 from pods; if the Service kube-dns selects pods, check those";
 const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and kernel modules";
 
 /// The configuration, API client and shared state that are needed to start the node's networking.
@@ -214,7 +216,8 @@ impl Shared {
             self.network.agent.record_warning(node, "PodsCannotReachAPI", message);
         };
         let reaches_master = || self.network.health.problems().iter().all(|problem| problem.check != "api-server");
-        pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), reaches_master, warn).await;
+        let dns = pod_network::DnsProbe::new(self.check("dns-from-pods", DNS_FIX), &self.network.config.cluster_domain);
+        pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), dns, reaches_master, warn).await;
     }
 
     /// Passes the podCIDR to the container runtime, which needs it if it sets up the pod network itself. Failures are retried and only

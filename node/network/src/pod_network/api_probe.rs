@@ -18,7 +18,7 @@ use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, Subnet, nth_address};
-use super::{BRIDGE, NetworkConfig, cni};
+use super::{BRIDGE, DnsProbe, NetworkConfig, cni};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Address, Observed, connect, step};
@@ -28,6 +28,7 @@ use crate::kernel::netlink::{Address, Observed, connect, step};
 pub(super) const DEVICE: &str = "xebec-probe";
 const INNER_DEVICE: &str = "eth0";
 const HTTPS_PORT: u16 = 443;
+const DNS_PORT: u16 = 53;
 const PERIOD: Duration = Duration::from_secs(20);
 /// The pause before the first test of whether pods can reach the API server, and after each failed test.
 const RETRY: Duration = Duration::from_secs(2);
@@ -104,6 +105,7 @@ impl Verdict {
 pub(crate) async fn run(
     config: &NetworkConfig,
     check: &Check,
+    mut dns: DnsProbe,
     reaches_master: impl Fn() -> bool,
     on_failure: impl Fn(String),
 ) {
@@ -119,10 +121,15 @@ pub(crate) async fn run(
         pause = PERIOD;
         let Some(source) = cni::spare_address(&config.agent_dir, index, subnet.pod_cidr) else {
             check.pass();
+            dns.pass();
             continue;
         };
         let connections = failures.connections();
-        match probe(&mut sandbox, &subnet, source, target, connections).await {
+        let outcome = probe(&mut sandbox, &subnet, source, target, connections, &mut dns).await;
+        if dns.is_failing() {
+            pause = RETRY;
+        }
+        match outcome {
             Ok(Err(error)) if reaches_master() => {
                 pause = RETRY;
                 let from_node = async { connect_all(sockets(target, connections)?, target).await };
@@ -138,6 +145,7 @@ pub(crate) async fn run(
                 if let Err(error) = outcome {
                     tracing::debug!(%error, "failed to set up the probe of the pod network");
                     sandbox = None;
+                    dns.pass();
                 }
                 failures = Failures::default();
                 check.pass();
@@ -180,6 +188,7 @@ async fn probe(
     source: IpAddr,
     target: SocketAddr,
     connections: u32,
+    dns: &mut DnsProbe,
 ) -> Result<io::Result<()>, NetworkError> {
     let sandbox = match sandbox {
         Some(sandbox) => sandbox,
@@ -197,6 +206,10 @@ async fn probe(
     routed.map_err(step(action))?;
     let sockets = inside(&sandbox.namespace, || sockets(target, connections))?;
     let outcome = connect_all(sockets.map_err(namespace_error)?, target).await;
+    if let Some(server) = subnet.cluster_dns {
+        let socket = inside(&sandbox.namespace, || std::net::UdpSocket::bind((source, 0)))?;
+        dns.run(socket.map_err(namespace_error)?, SocketAddr::new(server, DNS_PORT)).await;
+    }
     // The connection has to be closed while the address is still there.
     sleep(Duration::from_millis(200)).await;
     address.remove(inner).await.map_err(step(action))?;

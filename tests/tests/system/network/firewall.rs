@@ -52,12 +52,14 @@ fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is
     sh("ufw insert 1 deny from 10.42.0.0/16")?;
     eventually("the check fails", TIMEOUT, || {
         contains(&healthz()?, "pods cannot connect to the Service kubernetes at 10.43.0.1:443")?;
+        contains(&healthz()?, "pods get no response from the cluster DNS at 10.43.0.10:53")?;
         contains(&kubectl.run("get events -A")?, "PodsCannotReachAPI")
     })?;
     ready_nodes(&kubectl, 1)?;
     sh("ufw delete deny from 10.42.0.0/16")?;
     eventually("the check passes", TIMEOUT, || {
-        ensure!(!healthz()?.contains("pods cannot connect"));
+        let checks = healthz()?;
+        ensure!(!checks.contains("pods cannot connect") && !checks.contains("pods get no response"));
         Ok(())
     })
 }
