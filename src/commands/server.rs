@@ -349,12 +349,12 @@ async fn start(
     let api = SocketAddr::new(resolved.advertise_address, port);
     let master = api_vip::master(args, resolved.own_address);
     Ok(Running {
+        api_vip: api_vip::start(master, health, settings, store.clone(), pki, control_plane.admin(), stop.clone()),
         control_plane,
         agent,
         node_shutdown,
         flush_backup,
         follower,
-        api_vip: api_vip::start(master, health, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, resolved, api, stop.clone()),
     })
 }

@@ -3,10 +3,12 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, ensure};
+use api_client::Client;
 use health::{Check, Health};
+use k8s_openapi::api::core::v1::Namespace;
 use node::VirtualIp;
 use node_network::AnnounceError;
 use pki::Pki;
@@ -91,6 +93,7 @@ struct Holder {
     store: Store,
     pki: Pki,
     check: Check,
+    cluster_uid: OnceLock<String>,
     stop: CancellationToken,
 }
 
@@ -102,14 +105,34 @@ pub fn start(
     settings: settings::Current,
     store: Store,
     pki: Pki,
+    client: Client,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let holder = Arc::new(Holder { master, store, pki, check: health.check("api-vip", FIX), stop: stop.clone() });
+    let holder = Arc::new(Holder {
+        master,
+        store,
+        pki,
+        check: health.check("api-vip", FIX),
+        cluster_uid: OnceLock::new(),
+        stop: stop.clone(),
+    });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(holder.clone().learn_cluster_uid(client)));
     let task = health.check("api-vip-task", api_server::TASK_FIX);
     tokio::spawn(task.supervise(stop, move || holder.clone().run(settings.clone())))
 }
 
 impl Holder {
+    /// Reads the cluster's UID. That needs a quorum, and must not delay the address.
+    async fn learn_cluster_uid(self: Arc<Self>, client: Client) {
+        loop {
+            if let Ok(namespace) = client.get::<Namespace>(None, "kube-system").await {
+                self.cluster_uid.get_or_init(|| namespace.metadata.uid.unwrap_or_default());
+                return;
+            }
+            tokio::time::sleep(VirtualIp::RENEW_INTERVAL).await;
+        }
+    }
+
     async fn run(self: Arc<Self>, mut settings: settings::Current) -> Result<()> {
         let (mut leadership, mut handover) = (self.store.leadership(), Handover::default());
         let mut certified = None;
@@ -165,6 +188,9 @@ impl Holder {
                 address.insert(VirtualIp::open(vip, self.master.interface.clone(), self.store.status().cluster_id)?)
             }
         };
+        if let Some(uid) = self.cluster_uid.get() {
+            address.set_cluster_uid(uid);
+        }
         if follows {
             address.follow();
         }

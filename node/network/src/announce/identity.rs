@@ -6,11 +6,18 @@
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use node_io::retrying_object_watch;
+use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 use crate::checkpoint::Checkpoint;
 
 const CLUSTER_UID: &str = "xebec.io/cluster-uid";
+
+/// Returns the number that stands for a node's name or a cluster's UID in advertisements.
+pub(super) fn id_of(name: &str) -> u64 {
+    let hash = Sha256::digest(name);
+    u64::from_be_bytes(std::array::from_fn(|at| hash[at]))
+}
 
 /// Waits until a master has published the UID, sends it to `known`, and saves it for a start without masters.
 pub(crate) async fn learn_cluster_uid(

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
-use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::AnnounceError;
 use super::candidates::{Candidates, Fitness, OwnState, candidates, pool_addresses};
 use super::election::Election;
+use super::identity::id_of;
 use super::links::{self, Link, Links};
 use super::packets::{self, Claim, Mac, Packet, Request, Sender};
 use super::parked::{self, Parked, park, still_parked, unpark_all};
@@ -165,11 +165,6 @@ impl Pool {
     fn cluster_id(&self) -> u64 {
         self.cluster_uid.borrow().as_deref().map_or(0, id_of)
     }
-}
-
-fn id_of(name: &str) -> u64 {
-    let hash = Sha256::digest(name);
-    u64::from_be_bytes(std::array::from_fn(|at| hash[at]))
 }
 
 /// The state of the announcer, which answers ARP and NDP for the addresses of the load balancer pool. It holds the packet sockets, and the

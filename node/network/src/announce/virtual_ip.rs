@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::candidates::Fitness;
 use super::election::{Election, Outgoing};
 use super::expiring::expiring_address;
+use super::identity::id_of;
 use super::links::Link;
 use super::packets::{Mac, Sender};
 use super::socket::PacketSocket;
@@ -61,17 +62,22 @@ impl VirtualIp {
     pub const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
     /// Opens the sockets for a virtual IP. `interface` is used if no interface is in the address's subnet. Needs `CAP_NET_RAW`, and later
-    /// `CAP_NET_ADMIN`.
-    pub fn open(address: IpAddr, interface: Option<String>, cluster_id: u64) -> Result<VirtualIp, AnnounceError> {
+    /// `CAP_NET_ADMIN`. The machines that elect a leader together have the same `store_id`, and advertise as one node.
+    pub fn open(address: IpAddr, interface: Option<String>, store_id: u64) -> Result<VirtualIp, AnnounceError> {
         Ok(VirtualIp {
             address,
             interface,
-            own: Sender { node: cluster_id, cluster: cluster_id },
+            own: Sender { node: store_id, cluster: 0 },
             netlink: connect()?,
             advertisements: PacketSocket::open(packets::ELECTION)?,
             was_held: None,
             term: None,
         })
+    }
+
+    /// Names the cluster by the UID of its namespace `kube-system`. Until then, other clusters count as ordinary hosts.
+    pub fn set_cluster_uid(&mut self, uid: &str) {
+        self.own.cluster = id_of(uid);
     }
 
     /// Checks that this machine has a network interface on which it could hold the virtual IP `address` now. `interface` names the
@@ -95,7 +101,7 @@ impl VirtualIp {
                 continue;
             };
             let claim = claims.into_iter().find(|claim| claim.address == self.address);
-            if sender == self.own {
+            if sender.node == self.own.node {
                 self.was_held = Some(claim.is_some());
             } else if let Some(claim) = claim
                 && let Some(term) = &mut self.term

@@ -15,8 +15,9 @@ impl<'a> Master<'a> {
         eventually("the link is up", || host.run(move || VirtualIp::check(address, None)).ok());
         let state = host.run(move || {
             let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-            let opened = runtime.block_on(async { VirtualIp::open(address, None, cluster_id) });
-            (opened.unwrap(), runtime)
+            let mut opened = runtime.block_on(async { VirtualIp::open(address, None, cluster_id) }).unwrap();
+            opened.set_cluster_uid(&cluster_id.to_string());
+            (opened, runtime)
         });
         Self { host, state: Arc::new(parking_lot::Mutex::new(state)) }
     }
