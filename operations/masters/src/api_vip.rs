@@ -3,10 +3,12 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, ensure};
+use api_client::Client;
 use health::{Check, Health};
+use k8s_openapi::api::core::v1::Namespace;
 use node::VirtualIp;
 use node_network::AnnounceError;
 use pki::Pki;
@@ -91,6 +93,7 @@ struct Holder {
     store: Store,
     pki: Pki,
     check: Check,
+    cluster_uid: OnceLock<String>,
     stop: CancellationToken,
 }
 
@@ -102,17 +105,38 @@ pub fn start(
     settings: settings::Current,
     store: Store,
     pki: Pki,
+    client: Client,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let holder = Arc::new(Holder { master, store, pki, check: health.check("api-vip", FIX), stop: stop.clone() });
+    let holder = Arc::new(Holder {
+        master,
+        store,
+        pki,
+        check: health.check("api-vip", FIX),
+        cluster_uid: OnceLock::new(),
+        stop: stop.clone(),
+    });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(holder.clone().learn_cluster_uid(client)));
     let task = health.check("api-vip-task", api_server::TASK_FIX);
     tokio::spawn(task.supervise(stop, move || holder.clone().run(settings.clone())))
 }
 
 impl Holder {
+    /// Reads the cluster's UID. That needs a quorum, and must not delay the address.
+    async fn learn_cluster_uid(self: Arc<Self>, client: Client) {
+        loop {
+            if let Ok(namespace) = client.get::<Namespace>(None, "kube-system").await {
+                self.cluster_uid.get_or_init(|| namespace.metadata.uid.unwrap_or_default());
+                return;
+            }
+            tokio::time::sleep(VirtualIp::RENEW_INTERVAL).await;
+        }
+    }
+
     async fn run(self: Arc<Self>, mut settings: settings::Current) -> Result<()> {
         let (mut leadership, mut handover) = (self.store.leadership(), Handover::default());
-        let (mut certified, mut address, mut has_followed) = (None, None, false);
+        let mut certified = None;
+        let mut address = None;
         while !self.stop.is_cancelled() {
             let vip = settings.borrow_and_update().api_vip;
             let now = *leadership.borrow_and_update();
@@ -121,11 +145,12 @@ impl Holder {
             if vip != certified {
                 release(&mut address).await;
                 self.pki.set_api_vip(vip)?;
-                (certified, has_followed) = (vip, false);
+                certified = vip;
+                address = None;
             }
-            has_followed |= !now.is_leader && now.leader.is_some();
+            let follows = !now.is_leader && now.leader.is_some();
             let outcome = match vip {
-                Some(vip) => self.step(vip, leads, has_followed, &mut address).await,
+                Some(vip) => self.step(vip, leads, follows, &mut address).await,
                 None => Ok(()),
             };
             let is_unable = outcome.as_ref().is_err_and(is_local_failure);
@@ -155,27 +180,29 @@ impl Holder {
 
     /// Takes or renews the virtual IP if this master is the leader (`leads`). Otherwise, it only checks that this master could take the
     /// address.
-    async fn step(&self, vip: IpAddr, leads: bool, has_followed: bool, address: &mut Option<VirtualIp>) -> Result<()> {
+    async fn step(&self, vip: IpAddr, leads: bool, follows: bool, address: &mut Option<VirtualIp>) -> Result<()> {
         self.master.check_flags(vip)?;
-        if !leads {
-            return self.master.check_link(vip);
-        }
         let address = match address {
             Some(address) => address,
             None => {
-                let mut new = VirtualIp::open(vip, self.master.interface.clone())?;
-                if has_followed {
-                    new.expect_handover();
-                }
-                address.insert(new)
+                address.insert(VirtualIp::open(vip, self.master.interface.clone(), self.store.status().cluster_id)?)
             }
         };
+        if let Some(uid) = self.cluster_uid.get() {
+            address.set_cluster_uid(uid);
+        }
+        if follows {
+            address.follow();
+        }
+        if !leads {
+            return self.master.check_link(vip);
+        }
         Ok(address.hold().await?)
     }
 }
 
 async fn release(address: &mut Option<VirtualIp>) {
-    if let Some(mut address) = address.take() {
+    if let Some(address) = address {
         address.release().await;
     }
 }

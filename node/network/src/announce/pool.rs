@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
-use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::AnnounceError;
 use super::candidates::{Candidates, Fitness, OwnState, candidates, pool_addresses};
 use super::election::Election;
+use super::identity::id_of;
 use super::links::{self, Link, Links};
 use super::packets::{self, Claim, Mac, Packet, Request, Sender};
 use super::parked::{self, Parked, park, still_parked, unpark_all};
@@ -38,12 +38,15 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECOND
 /// The maximum number of other nodes that are tracked in the elections for load balancer addresses. A limit is needed because their
 /// advertisement packets are not authenticated.
 const MAX_PEERS: usize = 4096;
-/// The minimum time between two Events about the same address conflict.
+/// The minimum time between two Events about the same address conflict. For this long, the node also lists the address as unusable.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// The maximum number of unusable addresses that a node lists.
+const MAX_UNUSABLE: usize = 256;
 
 /// The inputs and outputs of the task that announces the IP addresses of the load balancer pool on the local network.
 pub(crate) struct Pool {
     pub(crate) node_name: String,
+    pub(crate) cluster_uid: watch::Receiver<Option<String>>,
     /// The interface on which to announce addresses that are in no subnet of this node.
     pub(crate) interface: Option<String>,
     pub(crate) services: Arc<ServiceCache>,
@@ -113,6 +116,7 @@ async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: 
         }
         if let Some(idle) = announcer.take_if(|announcer| announcer.addresses.is_empty()) {
             pool.standby = idle.standby;
+            pool.balancing.send_modify(|own| own.unusable.clear());
         }
         loop {
             let event = async {
@@ -123,6 +127,7 @@ async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: 
             };
             tokio::select! {
                 Ok(()) = progress.changed() => break,
+                Ok(()) = pool.cluster_uid.changed() => break,
                 Ok(()) = pool.node.changed() => break,
                 Ok(()) = pool.routes.changed() => break,
                 _ = pool.health.changed_from(&problems) => break,
@@ -156,18 +161,10 @@ impl Pool {
         (pool_addresses(state), candidates(state, &own))
     }
 
-    /// Returns the id that tells this cluster's advertisements from those of others on the link, or 0 while it is unknown. It comes from
-    /// the UID of the Service `kubernetes`, which every node has, also without a master, and which outlasts a restore and a new CA.
+    /// Returns the id that tells this cluster's advertisements from those of others on the link, or 0 while it is unknown.
     fn cluster_id(&self) -> u64 {
-        let listed = self.services.state();
-        let state = self.saved.as_ref().unwrap_or(&listed);
-        state.service("default", "kubernetes").map_or(0, |service| id_of(&service.uid))
+        self.cluster_uid.borrow().as_deref().map_or(0, id_of)
     }
-}
-
-fn id_of(name: &str) -> u64 {
-    let hash = Sha256::digest(name);
-    u64::from_be_bytes(std::array::from_fn(|at| hash[at]))
 }
 
 /// The state of the announcer, which answers ARP and NDP for the addresses of the load balancer pool. It holds the packet sockets, and the
@@ -186,7 +183,7 @@ struct Announcer {
     unplaced: BTreeSet<IpAddr>,
     /// The time of the last election advertisement from each other node, keyed by the node's MAC address.
     peers: BTreeMap<Mac, Instant>,
-    /// The time at which an Event last reported, for each address, that another host is using it.
+    /// The time at which an Event last reported, for each address, that a host is using it or that its subnet reserves it.
     conflicts: BTreeMap<IpAddr, Instant>,
     agent: Arc<dyn NodeAgent>,
     balancing: watch::Sender<Balancing>,
@@ -248,6 +245,10 @@ impl Announcer {
                 }
                 Err(error) => {
                     self.unplaced.insert(*address);
+                    // Another node may be in a subnet that this one lacks.
+                    if !matches!(error, AnnounceError::NoSubnet(_)) {
+                        self.conflicts.insert(*address, now);
+                    }
                     if !reported.contains(address) {
                         let message = format!("Node {} cannot announce: {error}", pool.node_name);
                         let agent = &pool.agent;
@@ -388,28 +389,27 @@ impl Announcer {
         }
         self.peers.retain(|_, heard| heard.elapsed() < PEER_TIMEOUT);
         self.holders.retain(|_, (_, heard)| heard.elapsed() < HOLDER_TIMEOUT);
-        self.conflicts.retain(|_, reported| reported.elapsed() < REPORT_INTERVAL);
+        self.conflicts
+            .retain(|address, reported| reported.elapsed() < REPORT_INTERVAL || self.unplaced.contains(address));
         for segment in self.segments.values_mut() {
             let outgoing = segment.election.step(Instant::now());
             segment.record_held()?;
             let own = (segment.link.mac, Instant::now());
             self.holders.extend(segment.election.held().map(|address| (address, own)));
-            let announcements = outgoing.announce.iter();
-            let announcements = announcements.map(|a| packets::announcement(*a, segment.link.mac));
-            let probes = outgoing.probe.iter().map(|a| packets::probe(*a, segment.link.mac));
             // What drops the holder's broadcasts drops ours too.
             let direct = outgoing.probe.iter().filter_map(|address| {
                 let (to, _) = *self.holders.get(address).filter(|(to, _)| *to != own.0)?;
                 Some(Packet { to, ..packets::probe(*address, segment.link.mac) })
             });
-            for packet in
-                packets::advertisements(self.own, &outgoing.claims).chain(announcements).chain(direct).chain(probes)
-            {
+            for packet in outgoing.packets(self.own, segment.link.mac).chain(direct) {
                 self.advertisements.send(segment.link.index, &packet);
             }
         }
         let held = self.segments.values().flat_map(|segment| segment.election.held()).collect();
         self.balancing.send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
+        let unusable = self.conflicts.keys().copied().filter(|address| !self.holders.contains_key(address));
+        let unusable = unusable.take(MAX_UNUSABLE).collect();
+        self.balancing.send_if_modified(|own| std::mem::replace(&mut own.unusable, unusable) != own.unusable);
         let forwarded = self.forwarded();
         if let Some(standby) = &mut self.standby {
             standby.set(forwarded);

@@ -1,5 +1,7 @@
 //! Tests of address announcements with real packets between network namespaces. The client's kernel verifies the packets.
 
+mod virtual_ip;
+
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
@@ -89,6 +91,7 @@ fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropG
     kill.drop_guard()
 }
 
+/// Starts an announcer. `name` is that of the node, and may end with `@` and the UID of its cluster.
 fn start_agent(
     node: &Namespace,
     name: &str,
@@ -97,7 +100,9 @@ fn start_agent(
     stop: &CancellationToken,
     kill: &CancellationToken,
 ) -> std::thread::JoinHandle<()> {
+    let (name, cluster) = name.split_once('@').unwrap_or((name, "cluster"));
     let pool = Pool {
+        cluster_uid: watch::channel(Some(cluster.to_owned())).1,
         node_name: name.to_owned(),
         interface: None,
         services: services.clone(),
@@ -200,7 +205,8 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
         let address: IpAddr = text.parse().unwrap();
         let hold = |node: usize, release: bool| {
             nodes[node].block_on(move || async move {
-                let mut held = VirtualIp::open(address, None).unwrap();
+                let mut held = VirtualIp::open(address, None, 1).unwrap();
+                held.follow();
                 held.hold().await.unwrap();
                 held.hold().await.unwrap();
                 if release {
@@ -236,6 +242,16 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
     }
 }
 
+async fn hold_until_error(address: &mut VirtualIp) -> super::AnnounceError {
+    for _ in 0..40 {
+        if let Err(error) = address.hold().await {
+            return error;
+        }
+        tokio::time::sleep(VirtualIp::RENEW_INTERVAL).await;
+    }
+    panic!("no conflict was noticed");
+}
+
 fn conflicts_are_reported(node: usize) {
     for address in ADDRESSES {
         let expected = format!("{address} is in use by the host with the MAC address 02:00:00:00:00:1{node}");
@@ -257,9 +273,10 @@ fn load_balancer_ip_in_use_by_another_host_is_announced_only_after_that_host_rel
     let _running = announce(&nodes[0], NAMES[0], &services);
     conflicts_are_reported(1);
     for address in ADDRESSES {
-        let held =
-            nodes[0].block_on(move || async move { VirtualIp::open(address.parse().unwrap(), None)?.hold().await });
-        assert!(matches!(held, Err(super::AnnounceError::InUse(..))), "{held:?}");
+        let held = nodes[0].block_on(move || async move {
+            hold_until_error(&mut VirtualIp::open(address.parse().unwrap(), None, 1).unwrap()).await
+        });
+        assert!(matches!(held, super::AnnounceError::InUse(..)), "{held:?}");
         assert_eq!(cached(&client, address), Some(1));
         nodes[1].ip(&format!("addr del {address} dev eth0"));
         eventually("it is taken", || cached(&client, address).filter(|node| *node == 0));
@@ -272,20 +289,14 @@ fn load_balancer_ip_of_another_cluster_is_reported_and_left_to_it_while_its_node
         return testbed_core::skip::because(reason);
     }
     let (client, nodes) = lan();
-    let cluster = |uid: &str| {
-        let services = Arc::new(ServiceCache::empty());
-        let api = json!({"metadata": {"namespace": "default", "name": "kubernetes", "uid": uid}, "spec": {}});
-        let api = ServiceInfo::from_api(&serde_json::from_value(api).unwrap()).unwrap();
-        services.change(|state| _ = state.apply_service(api));
-        put_service(&services, "Cluster");
-        services
-    };
-    let _production = announce(&nodes[0], NAMES[0], &cluster("production"));
+    let services = Arc::new(ServiceCache::empty());
+    put_service(&services, "Cluster");
+    let _production = announce(&nodes[0], "node@production", &services);
     for address in ADDRESSES {
         assert_eq!(resolve(&client, address), 0);
     }
     // Clusters that are set up from the same notes also have the same names.
-    let _staging = announce(&nodes[1], NAMES[0], &cluster("staging"));
+    let _staging = announce(&nodes[1], "node@staging", &services);
     conflicts_are_reported(0);
     assert!(WARNINGS.lock().iter().any(|warning| warning.contains("a node of another cluster")));
 

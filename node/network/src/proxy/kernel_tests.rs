@@ -2,6 +2,7 @@
 //! the same tests.
 
 mod families;
+mod owners_rules;
 mod restart;
 mod undone;
 
@@ -127,7 +128,13 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
     node.ip(&format!("link set veth{index} type bridge_slave hairpin on"));
     pod.ip(&format!("addr add {}/24 dev eth0", pod_ip(index)));
     pod.ip("route add default via 10.42.0.1");
-    pod.run(move || {
+    respond_as(&pod, index);
+    pod
+}
+
+/// Starts the server of a test pod in any namespace.
+fn respond_as(host: &Namespace, index: usize) {
+    host.run(move || {
         let tcp = TcpListener::bind("[::]:8080").expect("listen");
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
@@ -148,7 +155,6 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
             }
         });
     });
-    pod
 }
 
 fn connect(to: &str) -> std::io::Result<TcpStream> {
@@ -260,6 +266,32 @@ fn node_ports_work_on_every_node_address() {
         testbed.serve(local, &[0], Vec::new());
         let (_, client) = ask(&testbed.outside, "192.0.2.2:30080").expect("a response");
         assert_eq!(client.to_string(), "192.0.2.1", "policy Local keeps the client's address");
+    });
+}
+
+#[test]
+fn nodeport_addresses_restrict_node_ports_but_not_host_ports() {
+    each_mode(false, |testbed| {
+        let flags = crate::Config {
+            node_ips: vec![[192, 0, 2, 2].into()],
+            node_port_addresses: ["primary", "192.0.2.8/30", "fd00::/64"].map(|text| text.parse().unwrap()).into(),
+            ..crate::Config::default()
+        };
+        let node_port_cidrs = IpFamily::V4.cidrs(&flags.node_port_cidrs());
+        *testbed.kernel.lock() = Some(Kernel::new(ProxyConfig { node_port_cidrs, ..config(testbed.mode) }));
+        testbed.node.sh("ip addr add 192.0.2.9/24 dev uplink; ip addr add 192.0.2.50/24 dev uplink");
+        testbed.serve(web(), &[0], vec![udp_host_port(5140, 1)]);
+        for open in ["192.0.2.2:30080", "192.0.2.9:30080"] {
+            assert_eq!(ask(&testbed.outside, open).expect(open).0, 0);
+        }
+        for (from, closed) in [(&testbed.outside, "192.0.2.50:30080"), (&*testbed.node, "127.0.0.1:30080")] {
+            assert_eq!(ask(from, closed).expect_err(closed).kind(), ErrorKind::ConnectionRefused);
+        }
+        assert!(talk(&talker(&testbed.outside, "192.0.2.50:5140")).starts_with("1 "));
+
+        testbed.serve(web(), &[], Vec::new());
+        let _daemon = testbed.node.run(|| TcpListener::bind("192.0.2.50:30080").expect("listen"));
+        testbed.outside.run(|| connect("192.0.2.50:30080")).expect("the port is the host's at that address");
     });
 }
 
