@@ -60,6 +60,8 @@ impl Rotation {
                 self.options.send_if_modified(|held| {
                     let differs = held.root_ca_pem != options.root_ca_pem
                         || held.cluster_cidrs != options.cluster_cidrs
+                        || held.node_cidr_mask_ipv4 != options.node_cidr_mask_ipv4
+                        || held.node_cidr_mask_ipv6 != options.node_cidr_mask_ipv6
                         || held.cron_time_zone != options.cron_time_zone
                         || held.service_lb != options.service_lb
                         || held.load_balancer_pool != options.load_balancer_pool;

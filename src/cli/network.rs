@@ -12,8 +12,8 @@ use super::{AgentArgs, Component, ServerArgs, host_name};
 /// Flags of `xebec server` that hold for the whole cluster.
 #[derive(Args, Debug, Clone)]
 pub struct NetworkArgs {
-    /// CIDR of pod IPs, or an IPv4 and an IPv6 one for dual stack, the primary first [default: the cluster's, or 10.42.0.0/16 and
-    /// fd00:42::/56].
+    /// CIDR of pod IPs, or an IPv4 and an IPv6 one for dual stack, the primary first; it can be widened later [default: the cluster's, or
+    /// 10.42.0.0/16 and fd00:42::/56].
     #[arg(long, value_name = "CIDR[,CIDR]")]
     cluster_cidr: Option<String>,
     /// CIDR of Service IPs, one for each family [default: the cluster's, or 10.43.0.0/16 and fd00:43::/112].
@@ -25,10 +25,10 @@ pub struct NetworkArgs {
     /// DNS domain of the cluster [default: the cluster's, or cluster.local].
     #[arg(long, value_name = "DOMAIN", value_parser = host_name)]
     cluster_domain: Option<String>,
-    /// Prefix length of each node's IPv4 pod CIDR [default: the cluster's, or 24].
+    /// Prefix length of each new node's IPv4 pod CIDR [default: the cluster's, or 24].
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size_ipv4: Option<u8>,
-    /// Prefix length of each node's IPv6 pod CIDR [default: the cluster's, or 64].
+    /// Prefix length of each new node's IPv6 pod CIDR [default: the cluster's, or 64].
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size_ipv6: Option<u8>,
     /// How pods reach other nodes: `auto` uses routes where they work and VXLAN elsewhere, `wireguard` encrypts, `none` leaves the

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::values::{cidrs, dns};
-use crate::{ClusterSettings, Invalid, Values, joined, nth, refuse};
+use crate::{CLUSTER_CIDR, ClusterSettings, Invalid, NODE_MASKS, POD_RANGE_SETTINGS, Values, joined, nth, refuse};
 
 /// The flags of the cluster's address ranges, each with its defaults for IPv4 and IPv6, which are those of k3s.
 const RANGES: [(&str, [&str; 2]); 2] =
@@ -39,14 +39,14 @@ impl ClusterSettings {
     /// tell at its next start which of them have a new value.
     pub fn changeable(flags: &Values) -> Values {
         let mut flags = flags.clone();
-        flags.retain(|flag, _| CHANGEABLE.contains(&flag.as_str()));
+        flags.retain(|flag, _| CHANGEABLE.contains(&flag.as_str()) || POD_RANGE_SETTINGS.contains(&flag.as_str()));
         flags
     }
 
     /// Returns these settings, updated for a master that starts with `flags`. `before` holds the flags of that master's previous start.
     ///
     /// The flag of a changeable setting takes effect only if it was added, changed or removed since that start, so that masters with
-    /// different flags do not undo each other's settings at every reboot.
+    /// different flags do not undo each other's settings at every reboot. The cluster CIDR only widens, so a narrower one is ignored.
     pub fn with_flags(&self, flags: &Values, before: &Values) -> Result<Self, Invalid> {
         let mut values = Values::from(self.clone());
         for flag in CHANGEABLE {
@@ -55,36 +55,53 @@ impl ClusterSettings {
                 values.extend(flags.get(flag).map(|value| (flag.into(), value.clone())));
             }
         }
-        for (flag, held) in [("cluster-cidr", &self.cluster_cidrs), ("service-cidr", &self.service_cidrs)] {
-            if flags.contains_key(flag) {
-                values.insert(flag.into(), extended(flag, held, &cidrs(flags, flag)?)?);
-            }
+        for flag in NODE_MASKS {
+            values.extend(flags.get(flag).map(|value| (flag.into(), value.clone())));
+        }
+        if flags.contains_key(CLUSTER_CIDR) {
+            values.insert(CLUSTER_CIDR.into(), widened(&self.cluster_cidrs, &cidrs(flags, CLUSTER_CIDR)?)?);
+        }
+        if flags.contains_key("service-cidr") {
+            let all = extended("service-cidr", &self.service_cidrs, &cidrs(flags, "service-cidr")?)?;
+            values.insert("service-cidr".into(), all);
         }
         if flags.contains_key("cluster-dns") {
             let all = extended("cluster-dns", &self.cluster_dns, &dns(flags)?)?;
             values.insert("cluster-dns".into(), all);
         }
-        let has = |is_ipv6| self.families().contains(&is_ipv6);
-        #[rustfmt::skip]
-        let fixed = [
-            ("cluster-domain", true, self.cluster_domain.clone()),
-            ("node-cidr-mask-size-ipv4", has(false), self.node_cidr_mask_ipv4.to_string()),
-            ("node-cidr-mask-size-ipv6", has(true), self.node_cidr_mask_ipv6.to_string()),
-        ];
-        for (flag, is_in_use, held) in fixed {
-            match flags.get(flag) {
-                Some(given) if is_in_use && *given != held => {
-                    return unchangeable(flag, &held, given);
-                }
-                Some(given) => drop(values.insert(flag.into(), given.clone())),
-                None => {}
-            }
+        if let Some(given) = flags.get("cluster-domain").filter(|given| **given != self.cluster_domain) {
+            return unchangeable("cluster-domain", &self.cluster_domain, given);
         }
         let settings = Self::completed(values, flags, self.families())?;
         if settings != *self {
             settings.validate()?;
         }
         Ok(settings)
+    }
+
+    /// Fails if `flags` name only a part of the cluster CIDR, as a flag does that dates from before the range was widened.
+    pub fn check_not_narrower(&self, flags: &Values) -> Result<(), Invalid> {
+        let given = cidrs(flags, CLUSTER_CIDR).unwrap_or_default();
+        for (held, given) in self.cluster_cidrs.iter().zip(&given) {
+            if held != given && held.contains(given) {
+                return refuse(CLUSTER_CIDR, format!("the cluster has {held}, which cannot be narrowed to {given}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the cluster CIDR or the mask of new nodes differs from `before` in an IP family that was already in use.
+    pub fn resizes_pod_ranges(&self, before: &Self) -> bool {
+        let mut pairs = before.cluster_cidrs.iter().zip(&self.cluster_cidrs);
+        pairs.any(|(old, new)| old != new || before.node_mask(old) != self.node_mask(new))
+    }
+
+    /// Returns the flag and the value of the nodes' mask in the IP family of `cidr`.
+    pub(crate) fn node_mask(&self, cidr: &IpNet) -> (&'static str, u8) {
+        match cidr {
+            IpNet::V4(_) => (NODE_MASKS[0], self.node_cidr_mask_ipv4),
+            IpNet::V6(_) => (NODE_MASKS[1], self.node_cidr_mask_ipv6),
+        }
     }
 
     /// Returns for each of the cluster's IP families whether it is IPv6.
@@ -133,6 +150,22 @@ fn extended<T: PartialEq + std::fmt::Display>(flag: &'static str, held: &[T], gi
         (_, true) => Ok(joined(given)),
         _ => unchangeable(flag, &joined(held), &joined(given)),
     }
+}
+
+/// Returns the wider of the `held` and the `given` cluster CIDR of each IP family, joined by commas. Fails if neither contains the other.
+fn widened(held: &[IpNet], given: &[IpNet]) -> Result<String, Invalid> {
+    let mut all = held.to_vec();
+    for (own, given) in all.iter_mut().zip(given) {
+        if given.contains(&*own) {
+            *own = *given;
+        } else if !own.contains(given) {
+            let why =
+                format!("the cluster has {own}, not {given}: give a range that contains it, or leave the flag out");
+            return refuse(CLUSTER_CIDR, why);
+        }
+    }
+    all.extend(given.iter().skip(held.len()));
+    Ok(joined(all))
 }
 
 fn unchangeable<T>(flag: &'static str, held: &str, given: &str) -> Result<T, Invalid> {

@@ -28,6 +28,11 @@ pub const CRON_TIME_ZONE: &str = "cronjob-time-zone";
 pub const KUBERNETES_VERSION: &str = "kubernetes-version";
 /// The name of the command-line flag that sets [`ClusterSettings::feature_gates`].
 pub const FEATURE_GATES: &str = "feature-gates";
+/// The name of the command-line flag that sets [`ClusterSettings::cluster_cidrs`].
+pub const CLUSTER_CIDR: &str = "cluster-cidr";
+const NODE_MASKS: [&str; 2] = ["node-cidr-mask-size-ipv4", "node-cidr-mask-size-ipv6"];
+/// The settings from which nodes get their pod CIDRs. They keep their values when their flags are removed.
+pub const POD_RANGE_SETTINGS: [&str; 3] = [CLUSTER_CIDR, NODE_MASKS[0], NODE_MASKS[1]];
 
 /// The error for an invalid setting.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,7 +64,7 @@ pub struct ClusterSettings {
     pub service_cidrs: Vec<IpNet>,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
-    /// The prefix length of each node's part of the cluster CIDR.
+    /// The prefix length of each new node's part of the cluster CIDR.
     pub node_cidr_mask_ipv4: u8,
     pub node_cidr_mask_ipv6: u8,
     pub backend: NetworkBackend,

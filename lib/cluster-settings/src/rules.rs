@@ -38,6 +38,20 @@ impl ClusterSettings {
         }
     }
 
+    /// Fails if the cluster CIDR has grown, since `before`, over the address or CIDR `used` of `owner`. A host name in `used` passes.
+    pub fn check_growth(&self, before: &Self, owner: &str, used: &str) -> Result<(), Invalid> {
+        let Ok(network) = used.parse::<IpNet>().or_else(|_| used.parse::<IpAddr>().map(IpNet::from)) else {
+            return Ok(());
+        };
+        let overlaps = |cidr: &IpNet| overlap(&range(cidr), &range(&network));
+        match self.cluster_cidrs.iter().copied().find(overlaps) {
+            Some(cidr) if !before.cluster_cidrs.iter().any(overlaps) => {
+                refuse(crate::CLUSTER_CIDR, format!("{cidr} overlaps {used} of {owner}: choose a range without it"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the cluster's pod CIDRs, Service CIDRs and load balancer pool ranges, each with the name of its flag and its text form.
     fn ranges(&self) -> impl Iterator<Item = (&'static str, String, Range)> {
         let of = |flag| move |cidr: &IpNet| (flag, cidr.to_string(), range(cidr));
@@ -104,10 +118,7 @@ impl ClusterSettings {
 
     fn check_masks(&self) -> Result<(), Invalid> {
         for cidr in &self.cluster_cidrs {
-            let (flag, mask) = match cidr {
-                IpNet::V4(_) => ("node-cidr-mask-size-ipv4", self.node_cidr_mask_ipv4),
-                IpNet::V6(_) => ("node-cidr-mask-size-ipv6", self.node_cidr_mask_ipv6),
-            };
+            let (flag, mask) = self.node_mask(cidr);
             let longest = cidr.max_prefix_len() - 2;
             if mask > longest {
                 let why = format!("/{mask} leaves no address for a pod: the most is {longest}");

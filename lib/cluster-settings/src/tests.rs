@@ -95,7 +95,7 @@ fn master_restart_applies_only_the_flags_that_changed_since_its_last_start() {
         (BOTH, "", "cluster-cidr=10.42.0.0/16", Ok(BOTH)),
         ("", "", "cluster-cidr=fd42::/56,10.42.0.0/16", Err("cluster-cidr")),
         (BOTH, "", "cluster-cidr=10.42.0.0/16,fd44::/56", Err("cluster-cidr")),
-        (BOTH, "", "node-cidr-mask-size-ipv6=80", Err("node-cidr-mask-size-ipv6")),
+        (BOTH, "", "node-cidr-mask-size-ipv6=80", Ok(gains)),
         ("", "", "cluster-domain=other", Err("cluster-domain")),
         ("", "", "load-balancer-pool=10.43.0.99", Err("load-balancer-pool")),
     ];
@@ -137,4 +137,47 @@ fn kubernetes_version_flag_takes_effect_only_when_the_cluster_is_created() {
     assert_eq!(new("kubernetes-version=1.36"), Ok(old));
     let error = new("kubernetes-version=1.20").unwrap_err();
     assert_eq!(error.flag, KUBERNETES_VERSION);
+}
+
+#[test]
+fn cluster_cidr_widens_in_each_family_but_never_narrows_or_moves() {
+    let cluster = new("cluster-cidr=10.50.0.0/16,fd42::/56 api-vip=10.52.0.1").unwrap();
+    for (given, expected, is_narrower) in [
+        ("10.48.0.0/14", Ok("10.48.0.0/14,fd42::/56"), false),
+        ("10.50.0.0/16,fd42::/48", Ok("10.50.0.0/16,fd42::/48"), false),
+        ("10.50.0.0/24,fd42::/48", Ok("10.50.0.0/16,fd42::/48"), true),
+        ("10.50.7.0/24", Ok("10.50.0.0/16,fd42::/56"), true),
+        ("10.60.0.0/14", Err("cluster-cidr"), false),
+        ("10.48.0.0/13", Err("api-vip"), false),
+        ("10.0.0.0/8", Err("service-cidr"), false),
+    ] {
+        let flags = values(&format!("cluster-cidr={given}"));
+        let after = cluster.with_flags(&flags, &Values::new()).map(|after| joined(after.cluster_cidrs));
+        assert_eq!(after.as_deref().map_err(|error| error.flag), expected, "{given}");
+        assert_eq!(cluster.check_not_narrower(&flags).is_err(), is_narrower, "{given}");
+    }
+}
+
+#[test]
+fn only_a_change_in_a_family_in_use_resizes_the_pod_ranges() {
+    let before = new("cluster-cidr=10.50.0.0/16").unwrap();
+    for (flags, expected) in [
+        ("cluster-cidr=10.50.0.0/15", true),
+        ("node-cidr-mask-size-ipv4=22", true),
+        ("cluster-cidr=10.50.0.0/16,fd42::/56 node-cidr-mask-size-ipv6=80", false),
+    ] {
+        let after = before.with_flags(&values(flags), &Values::new()).unwrap();
+        assert_eq!(after.resizes_pod_ranges(&before), expected, "{flags}");
+    }
+}
+
+#[test]
+fn cluster_cidr_does_not_grow_over_addresses_in_use() {
+    let before = new("cluster-cidr=10.50.0.0/16").unwrap();
+    let after = new("cluster-cidr=10.50.0.0/15").unwrap();
+    for (used, passes) in
+        [("10.51.0.7", false), ("10.51.8.0/24", false), ("10.52.0.7", true), ("10.50.0.7", true), ("node-1", true)]
+    {
+        assert_eq!(after.check_growth(&before, "a", used).is_ok(), passes, "{used}");
+    }
 }

@@ -119,6 +119,8 @@ pub(crate) fn needs_restart(in_use: &ClusterSettings, new: &ClusterSettings) -> 
     let for_agents = ClusterSettings {
         node_ports: in_use.node_ports.clone(),
         load_balancer_pool: in_use.load_balancer_pool.clone(),
+        node_cidr_mask_ipv4: in_use.node_cidr_mask_ipv4,
+        node_cidr_mask_ipv6: in_use.node_cidr_mask_ipv6,
         api_vip: in_use.api_vip,
         cron_time_zone: in_use.cron_time_zone.clone(),
         ..new.clone()
@@ -139,6 +141,8 @@ mod tests {
         for (flag, value, restarts) in [
             ("cronjob-time-zone", "Europe/Paris", false),
             ("service-node-port-range", "20000-21000", false),
+            ("node-cidr-mask-size-ipv4", "22", false),
+            ("cluster-cidr", "10.64.0.0/14", true),
             ("network-backend", "none", true),
             ("disable-network-policy", "true", true),
         ] {

@@ -18,6 +18,7 @@ use crate::version::{self, Version};
 pub(crate) use api::Api;
 pub use api::{Change, Listing, Master, PATH};
 pub use follower::Follower;
+pub(crate) use obstacles::{NODES, each};
 pub(crate) use rollout::Rollout;
 
 /// The first version of Xebec in which a cluster's Kubernetes version and feature gates can be configured as cluster settings.

@@ -5,6 +5,7 @@
 mod api;
 mod error;
 pub(crate) mod last_start;
+mod pod_ranges;
 mod record;
 
 use std::io::ErrorKind;
@@ -29,6 +30,8 @@ pub use api::{Api, Listing, PATH};
 use error::Result;
 pub use error::SettingsError;
 pub(crate) use last_start::LastStart;
+use pod_ranges::Occupied;
+pub use pod_ranges::RESIZING_SINCE;
 use record::Start;
 pub use record::{Change, Record, Setting};
 
@@ -92,6 +95,9 @@ pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
         if wanted.service_cidrs != settings.service_cidrs {
             return Err(SettingsError::FamilyAtJoin);
         }
+        if wanted.cluster_cidrs != settings.cluster_cidrs {
+            return Err(SettingsError::WiderAtJoin);
+        }
     }
     Ok(())
 }
@@ -116,6 +122,7 @@ pub async fn decide(
         disable_local_storage: options.disable_local_storage,
         last: &LastStart::read(&server),
     };
+    let occupied = Occupied::read(store, &saved, start.flags).await?;
     let apply_flags = |record: &mut Record| {
         let before = record.settings.clone();
         record.start(&start, Timestamp::now())?;
@@ -125,6 +132,7 @@ pub async fn decide(
                 return Err(SettingsError::OlderMaster { flags, reason });
             }
             check_node_addresses(options, &record.settings)?;
+            occupied.check(&before, &record.settings, versions)?;
             // This master has read its own configuration again.
             let mut others = kubernetes_version::members(store);
             others.retain(|master| master != name);
@@ -291,6 +299,9 @@ fn warn_about_stale_flags(settings: &ClusterSettings, flags: &Values) {
         tracing::warn!(
             "--{KUBERNETES_VERSION} has no effect, because the cluster has {version}: `xebec cluster kubernetes-version` changes it"
         );
+    }
+    if let Err(error) = settings.check_not_narrower(flags) {
+        tracing::warn!("{error}, so the flag has no effect: update or remove it");
     }
     let wanted = settings.with_flags(flags, &Values::new());
     if let Some(wanted) = wanted.ok().filter(|wanted| wanted != settings) {

@@ -79,7 +79,8 @@ pub(super) fn small_range(max_pods: u32, ranges: &[IpNet]) -> Option<String> {
         (addresses < max_pods).then(|| {
             format!(
                 "--max-pods is {max_pods}, but the node's pod CIDR {range} has addresses for {addresses} pods, and further ones will not \
-                 start: lower --max-pods, or lower --node-cidr-mask-size-{family} on the masters and register the node again"
+                 start: lower --max-pods, or lower --node-cidr-mask-size-{family} on the masters, then drain and delete the Node, and \
+                 restart its agent"
             )
         })
     })

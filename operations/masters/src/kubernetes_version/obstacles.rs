@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::{Versions, version};
 
-const NODES: &str = "/registry/minions/";
+pub(crate) const NODES: &str = "/registry/minions/";
 const KUBELET_VERSION: [&str; 3] = ["status", "nodeInfo", "kubeletVersion"];
 /// The signer of the ClusterTrustBundle that a controller keeps for the API server's CA.
 const API_SERVER_SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
@@ -121,7 +121,7 @@ fn is_made_by_xebec(kind: &Kind, object: &Value) -> bool {
 }
 
 /// Calls `visit` with each object below `prefix`.
-async fn each(store: &Store, prefix: &str, mut visit: impl FnMut(&Value)) -> Result<(), Error> {
+pub(crate) async fn each(store: &Store, prefix: &str, mut visit: impl FnMut(&Value)) -> Result<(), Error> {
     let mut range = KeyRange::prefix(Bytes::from(prefix.to_owned()));
     loop {
         let request = RangeRequest { range: range.clone(), limit: PAGE, ..RangeRequest::default() };

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::{Result, SettingsError};
-use super::{Current, Record, Setting, check_gates, update};
+use super::{Change, Current, Occupied, Record, Setting, check_gates, update};
 use crate::Versions;
 use crate::member::{listens, socket_address};
 
@@ -70,10 +70,13 @@ impl Api {
     }
 
     async fn change(&self, body: &[u8], user: &str) -> Result<Record> {
-        let change = serde_json::from_slice(body).map_err(SettingsError::MalformedRequest)?;
+        let change: Change = serde_json::from_slice(body).map_err(SettingsError::MalformedRequest)?;
+        let current = self.current.borrow().clone();
+        let occupied = Occupied::read(&self.store, &current, &change.set).await?;
         self.update(|record| {
             let before = record.settings.clone();
             record.change(&change, user, Timestamp::now())?;
+            occupied.check(&before, &record.settings, &self.versions)?;
             let masters = crate::kubernetes_version::members(&self.store);
             check_gates(&before, record, &self.versions, &masters)?;
             let vip = record.settings.api_vip;

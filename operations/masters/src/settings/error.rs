@@ -24,6 +24,8 @@ pub enum SettingsError {
         "--cluster-cidr, --service-cidr: a joining master cannot add an address family; add it on a running master first"
     )]
     FamilyAtJoin,
+    #[error("--cluster-cidr: a joining master cannot widen the range; widen it with `xebec cluster settings` first")]
+    WiderAtJoin,
     #[error("{flags}: {reason}")]
     OlderMaster { flags: String, reason: String },
     #[error("feature-gates: {0}")]

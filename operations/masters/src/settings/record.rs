@@ -6,7 +6,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_settings::{ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, Values, joined};
+use cluster_settings::{
+    CLUSTER_CIDR, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, POD_RANGE_SETTINGS, Values, joined,
+};
 use features::{KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -78,6 +80,10 @@ pub enum ChangeError {
     NotChangeable { name: String, changeable: String },
     #[error("{0} is both set and unset")]
     Contradiction(String),
+    #[error("{0} cannot be unset: set the value that you want")]
+    NeedsValue(String),
+    #[error("{CLUSTER_CIDR}: to add an address family, restart a master with --cluster-cidr and --service-cidr")]
+    NewFamily,
     #[error("disable: {0:?} is not one of coredns, servicelb, local-storage")]
     UnknownComponent(String),
     #[error("{KUBERNETES_VERSION}: change it with `xebec cluster kubernetes-version VERSION`")]
@@ -126,7 +132,8 @@ impl Record {
                 }
         };
         let (mut set, mut removed) = (start.flags.clone(), recorded.clone());
-        set.retain(|flag, _| !own.contains_key(flag) || is_edited(flag));
+        // The cluster CIDR only grows, so its flag cannot undo another master's change.
+        set.retain(|flag, _| !own.contains_key(flag) || flag == CLUSTER_CIDR || is_edited(flag));
         removed.retain(|flag, value| !own.contains_key(flag) && is_edited(flag) && self.is_in_effect(flag, value));
 
         let before = self.values();
@@ -161,6 +168,9 @@ impl Record {
             if change.set.contains_key(&name) && change.unset.contains(&name) {
                 return Err(ChangeError::Contradiction(name));
             }
+            if change.unset.contains(&name) && POD_RANGE_SETTINGS.contains(&name.as_str()) {
+                return Err(ChangeError::NeedsValue(name));
+            }
         }
         let disabled = change.set.get(DISABLE).map_or("", String::as_str);
         let is_known = |name: &str| ["", "coredns", "servicelb", LOCAL_STORAGE].contains(&name);
@@ -171,7 +181,12 @@ impl Record {
             item.and_then(|item| item.check(self.settings.kubernetes_version)).map_err(ChangeError::FeatureGate)?;
         }
         let removed = change.unset.iter().map(|name| (name.clone(), String::new()));
-        self.settings = self.settings.with_flags(&change.set, &removed.collect())?;
+        self.settings.check_not_narrower(&change.set)?;
+        let settings = self.settings.with_flags(&change.set, &removed.collect())?;
+        if settings.service_cidrs != self.settings.service_cidrs {
+            return Err(ChangeError::NewFamily);
+        }
+        self.settings = settings;
         if change.set.contains_key(DISABLE) || change.unset.contains(DISABLE) {
             self.disable_local_storage = disabled.contains(LOCAL_STORAGE);
         }
@@ -187,9 +202,14 @@ impl Record {
     }
 
     /// Replaces the settings from a restored snapshot with `settings`, those that the restoring master last knew. The snapshot's Kubernetes
-    /// version is kept, because its objects were written for that version.
-    pub fn keep(&mut self, settings: ClusterSettings, now: Timestamp) {
+    /// version is kept, because its objects were written for that version. So is a wider cluster CIDR, which its Nodes may use.
+    pub fn keep(&mut self, mut settings: ClusterSettings, now: Timestamp) {
         let before = self.values();
+        for (known, restored) in settings.cluster_cidrs.iter_mut().zip(&self.settings.cluster_cidrs) {
+            if restored.contains(&*known) {
+                *known = *restored;
+            }
+        }
         self.settings = ClusterSettings { kubernetes_version: self.settings.kubernetes_version, ..settings };
         self.note_changes(&before, "kept through a restore", now);
     }
@@ -233,7 +253,9 @@ impl Record {
             let origin = match self.origins.get(&name) {
                 Some(origin) => origin.clone(),
                 None if !not_default.contains_key(&name) => "default".to_owned(),
-                None if !changeable.contains_key(&name) => "creation of the cluster".to_owned(),
+                None if !changeable.contains_key(&name) || POD_RANGE_SETTINGS.contains(&name.as_str()) => {
+                    "creation of the cluster".to_owned()
+                }
                 None if agreeing.is_empty() => "flags of a former master".to_owned(),
                 None => format!("flags of {}", joined(agreeing.keys())),
             };
@@ -253,6 +275,7 @@ impl Record {
     fn is_in_effect(&self, flag: &str, value: &str) -> bool {
         let flags = Values::from([(flag.to_owned(), value.to_owned())]);
         self.settings.with_flags(&flags, &Values::new()).as_ref() == Ok(&self.settings)
+            && self.settings.check_not_narrower(&flags).is_ok()
     }
 
     fn note_changes(&mut self, before: &Values, origin: &str, now: Timestamp) {

@@ -5,6 +5,8 @@ use super::*;
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 const VXLAN: &str = "network-backend=vxlan";
 const ROUTES: &str = "network-backend=routes";
+const NARROW: &str = "cluster-cidr=10.50.0.0/24 node-cidr-mask-size-ipv4=25";
+const WIDE: &str = "cluster-cidr=10.50.0.0/16 node-cidr-mask-size-ipv4=22";
 
 fn values(text: &str) -> Values {
     let pairs = text.split_whitespace().filter_map(|flag| flag.split_once('='));
@@ -89,6 +91,11 @@ fn invalid_request_to_change_the_cluster_settings_changes_nothing() {
         ("cluster-domain=a", "", "not a setting that can be changed"),
         ("", "vip", "these are: api-vip, "),
         (ROUTES, "network-backend", "both set and unset"),
+        ("cluster-cidr=10.42.0.0/17", "", "cannot be narrowed"),
+        ("cluster-cidr=10.42.0.0/15", "", "10.43.0.0/16 overlaps"),
+        ("cluster-cidr=10.42.0.0/16,fd42::/56", "", "to add an address family"),
+        ("node-cidr-mask-size-ipv4=15", "", "smaller than the /15"),
+        ("", "cluster-cidr", "cannot be unset"),
         ("disable=traefik", "", "not one of coredns"),
         ("api-vip=10.42.0.1", "", "inside --cluster-cidr"),
     ] {
@@ -97,5 +104,37 @@ fn invalid_request_to_change_the_cluster_settings_changes_nothing() {
         let error = record.change(&change, "admin", NOW).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
         assert_eq!(record, cluster(VXLAN));
+    }
+}
+
+#[test]
+fn stale_flags_of_the_pod_ranges_are_listed_and_change_nothing() {
+    let mut record = cluster(NARROW);
+    start(&mut record, &LastStart::Unknown, NARROW);
+    record.change(&Change { set: values(WIDE), ..Change::default() }, "admin", NOW).unwrap();
+    for last in [ran(NARROW), LastStart::Joined, LastStart::Restored] {
+        start(&mut record, &last, NARROW);
+        assert_eq!(record.settings, cluster(WIDE).settings, "{last:?}");
+    }
+    let stale = record.describe(&["a".into()]).into_iter().filter(|setting| !setting.ignored_flags.is_empty());
+    assert_eq!(joined(stale.map(|setting| setting.name)), "cluster-cidr,node-cidr-mask-size-ipv4");
+}
+
+#[test]
+fn edited_flags_resize_the_pod_ranges_and_removed_flags_leave_them() {
+    let mut record = cluster(NARROW);
+    start(&mut record, &LastStart::Unknown, NARROW);
+    for (last, flags) in [(NARROW, WIDE), (WIDE, "")] {
+        start(&mut record, &ran(last), flags);
+        assert_eq!(record.settings, cluster(WIDE).settings, "{flags}");
+    }
+}
+
+#[test]
+fn restore_keeps_the_wider_cluster_cidr() {
+    for (snapshot, known) in [(WIDE, NARROW), (NARROW, WIDE)] {
+        let mut record = cluster(snapshot);
+        record.keep(cluster(known).settings, NOW);
+        assert_eq!(joined(record.settings.cluster_cidrs), "10.50.0.0/16");
     }
 }
