@@ -2,8 +2,9 @@
 
 use admin::{kubernetes_version, member};
 use anyhow::{Result, ensure};
-use cluster_settings::CRON_TIME_ZONE;
+use cluster_settings::{CRON_TIME_ZONE, POD_RANGE_SETTINGS};
 use kube::Client;
+use masters::settings::{Listing, RESIZING_SINCE, Setting};
 use masters::version::{self, Version};
 use serde_json::Value;
 
@@ -83,6 +84,23 @@ pub async fn check_kubernetes(client: &Client, to: &Version) -> Result<()> {
     Ok(())
 }
 
+/// Rejects a downgrade to a version whose masters exit if their flags name a former cluster CIDR or mask.
+fn check_range_flags(settings: &[Setting], to: &Version) -> Result<()> {
+    let mut stale = Vec::new();
+    for Setting { name, value, ignored_flags, .. } in settings {
+        for (master, given) in ignored_flags.iter().filter(|_| POD_RANGE_SETTINGS.contains(&name.as_str())) {
+            stale.push(format!("{master} has --{name}={given} instead of {value}"));
+        }
+    }
+    ensure!(
+        stale.is_empty(),
+        "Xebec {to} does not start with a flag that differs from the cluster's ranges: {}; update or remove each flag, and restart \
+         its master",
+        stale.join(", ")
+    );
+    Ok(())
+}
+
 /// Rejects a downgrade after which a feature in use would stop working.
 pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> {
     ensure!(
@@ -90,6 +108,10 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
         "this command does not know what Xebec {to} ignores: use the `xebec` of {from}, or add --force"
     );
     let is_lost = |since: &Version| to < since && since <= from;
+    if is_lost(&RESIZING_SINCE) {
+        let listing: Listing = serde_json::from_value(get(client, masters::settings::PATH).await?)?;
+        check_range_flags(&listing.settings, to)?;
+    }
     let mut lost = Vec::new();
     if is_lost(&V0_4) {
         lost.extend(needs_0_4(client).await?);
@@ -111,6 +133,19 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stale_flag_of_the_pod_ranges_blocks_a_downgrade_to_0_5() {
+        let stale = |name: &str| Setting {
+            name: name.into(),
+            value: "10.50.0.0/16".into(),
+            origin: String::new(),
+            ignored_flags: [("a".to_owned(), "10.50.0.0/24".to_owned())].into(),
+        };
+        check_range_flags(&[stale("load-balancer-pool")], &V0_5).unwrap();
+        let error = check_range_flags(&[stale("cluster-cidr")], &V0_5).unwrap_err().to_string();
+        assert!(error.contains("a has --cluster-cidr=10.50.0.0/24 instead of 10.50.0.0/16"), "{error}");
+    }
 
     #[test]
     fn cluster_that_has_distant_members_or_is_a_restored_copy_cannot_be_downgraded_to_0_3() {
