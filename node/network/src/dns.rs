@@ -10,6 +10,7 @@ mod custom;
 mod daemon;
 mod feed;
 mod forward;
+mod loops;
 mod metrics;
 mod names;
 mod node_names;

@@ -14,10 +14,10 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::feed::{METRICS, READY, Update};
+use super::feed::{LOOPS, METRICS, READY, Update};
 use super::server::Server;
 use super::socket::Sockets;
-use super::{DnsError, metrics, probe};
+use super::{DnsError, metrics, probe, resolver};
 use crate::config::DNS_GROUP;
 
 /// The user `nobody`.
@@ -25,7 +25,7 @@ const NOBODY: u32 = 65_534;
 /// How often the DNS process, after the agent has exited, checks whether the node still has the cluster DNS address. The process keeps
 /// serving for as long as the node has that address.
 const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
-/// How often the DNS process sends its metrics to the agent.
+/// How often the DNS process sends its metrics, and any change of its forwarding loops, to the agent.
 const METRICS_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs the cluster DNS until SIGTERM, as the agent starts it: standard input is the UDP socket, standard output the TCP listener, and
@@ -80,7 +80,7 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     let until_the_end = async {
         tokio::select! {
             () = follow => {}
-            never = send_metrics(to_agent) => match never {},
+            never = send_reports(to_agent) => match never {},
             _ = terminate.recv() => {}
         }
         stop.cancel();
@@ -90,9 +90,15 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     served.map(drop).map_err(DnsError::Start)
 }
 
-async fn send_metrics(mut to_agent: OwnedWriteHalf) -> std::convert::Infallible {
+async fn send_reports(mut to_agent: OwnedWriteHalf) -> std::convert::Infallible {
+    let mut reported = String::new();
     loop {
         tokio::time::sleep(METRICS_PERIOD).await;
+        let loops = format!("{LOOPS} {}\n", serde_json::json!(resolver::looping()));
+        if loops != reported {
+            let _ = to_agent.write_all(loops.as_bytes()).await;
+            reported = loops;
+        }
         if let Some(counts) = metrics::take() {
             let line = format!("{METRICS} {counts}\n");
             let _ = to_agent.write_all(line.as_bytes()).await;

@@ -95,7 +95,11 @@ impl Forwarder {
         }
         Metric::CacheMisses.count(&[SERVER, "."]);
         let (begun, transport) = (Instant::now(), self.transport(transport));
-        for resolver in self.attempts(host) {
+        let attempts = self.attempts(host);
+        if attempts.iter().any(|resolver| resolver.loops.catch_probe(query)) {
+            return None;
+        }
+        for resolver in attempts {
             let mut response = resolver.ask(query, transport).await;
             // The client may have turned to TCP because of our limit for UDP, which a resolver without TCP need not have.
             if response.is_none() && transport == Transport::Tcp && !self.options.force_tcp {

@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
+use super::loops::LoopDetector;
 use super::metrics::{Metric, code_label};
 use super::response::Transport;
 use super::wire::is_response_to;
@@ -28,17 +30,35 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_FAILS: u32 = 2;
 /// The size of the buffer for one DNS response, in bytes.
 const MAX_MESSAGE_BYTES: usize = 65_535;
+/// The pause after each probe for a forwarding loop.
+const LOOP_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The address of each [`Resolver`] that is in a forwarding loop. Several may have the same address.
+static LOOPING: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
+
+/// Returns the addresses of the resolvers that send this process's queries back to it.
+pub(super) fn looping() -> Vec<String> {
+    LOOPING.lock().iter().map(SocketAddr::to_string).collect()
+}
 
 #[derive(Debug)]
 pub(super) struct Resolver {
     pub(super) address: SocketAddr,
     fails: AtomicU32,
     checking: AtomicBool,
+    pub(super) loops: LoopDetector,
+    probing_loop: AtomicBool,
 }
 
 impl Resolver {
     pub(super) fn new(address: SocketAddr) -> Arc<Resolver> {
-        Arc::new(Resolver { address, fails: AtomicU32::new(0), checking: AtomicBool::new(false) })
+        Arc::new(Resolver {
+            address,
+            fails: AtomicU32::new(0),
+            checking: AtomicBool::new(false),
+            loops: LoopDetector::default(),
+            probing_loop: AtomicBool::new(false),
+        })
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -46,6 +66,10 @@ impl Resolver {
     }
 
     pub(super) async fn ask(self: &Arc<Self>, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let in_flight = self.loops.admit(query)?;
+        if in_flight.is_suspicious {
+            self.suspect_loop(query, transport);
+        }
         let begun = Instant::now();
         match self.exchange(query, transport, QUERY_TIMEOUT).await {
             Ok(response) => {
@@ -59,8 +83,18 @@ impl Resolver {
                 if !self.checking.swap(true, Relaxed) {
                     tokio::spawn(check_health(Arc::downgrade(self), transport));
                 }
+                // A resolver that merges the copies of a question makes a loop end in a timeout.
+                if error.kind() == std::io::ErrorKind::TimedOut {
+                    self.suspect_loop(query, transport);
+                }
                 None
             }
+        }
+    }
+
+    fn suspect_loop(self: &Arc<Self>, query: &[u8], transport: Transport) {
+        if !self.probing_loop.swap(true, Relaxed) {
+            tokio::spawn(follow_loop(Arc::downgrade(self), self.address, query.to_vec(), transport));
         }
     }
 
@@ -92,6 +126,34 @@ async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
         }
         drop(resolver);
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Lists a resolver in [`LOOPING`] for as long as it is configured and sends probes back.
+async fn follow_loop(resolver: Weak<Resolver>, address: SocketAddr, suspect: Vec<u8>, transport: Transport) {
+    let mut is_listed = false;
+    while let Some(resolver) = resolver.upgrade()
+        && let Some(probe) = resolver.loops.begin_probe(&suspect)
+    {
+        let _ = resolver.exchange(&probe, transport, QUERY_TIMEOUT).await;
+        if !resolver.loops.end_probe() {
+            break;
+        }
+        if !std::mem::replace(&mut is_listed, true) {
+            LOOPING.lock().push(address);
+        }
+        drop(resolver);
+        sleep(LOOP_PROBE_INTERVAL).await;
+    }
+    if is_listed {
+        let mut all = LOOPING.lock();
+        if let Some(at) = all.iter().position(|listed| *listed == address) {
+            all.remove(at);
+        }
+    }
+    sleep(LOOP_PROBE_INTERVAL).await;
+    if let Some(resolver) = resolver.upgrade() {
+        resolver.probing_loop.store(false, Relaxed);
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::custom::Files;
-use super::feed::{Feed, METRICS, READY, Settings, Update};
+use super::feed::{Feed, LOOPS, METRICS, READY, Settings, Update};
 use super::node_names::NodeAddresses;
 use super::probe::{ProbeError, probe};
 use super::socket::Sockets;
@@ -59,6 +59,8 @@ pub(crate) struct Sources<'a> {
     pub(crate) nodes: watch::Receiver<Option<Nodes>>,
     pub(crate) saved_nodes: &'a Checkpoint,
     pub(crate) check: Check,
+    /// The check for forwarding loops, which leave the node Ready because the cluster's own names still resolve.
+    pub(crate) loop_check: Check,
 }
 
 impl Sources<'_> {
@@ -107,6 +109,8 @@ struct Listener {
     address: SocketAddr,
     /// The DNS processes that earlier runs of the agent started, and that still serve this listener's sockets.
     former: Mutex<Vec<Process>>,
+    /// The resolvers that the DNS process has found in a forwarding loop.
+    loops: Mutex<Vec<String>>,
 }
 
 impl Supervisor {
@@ -134,6 +138,7 @@ impl Supervisor {
                 address: sockets.udp.local_addr().map_err(DnsError::Start)?,
                 sockets,
                 former: Mutex::new(former),
+                loops: Mutex::default(),
             });
         }
         let saved_custom = Checkpoint::new(&config.agent_dir, "coredns-custom.json");
@@ -197,8 +202,12 @@ impl Supervisor {
         let new = Process::of(pid.ok_or(ProcessError::Exited(String::new()))?)?;
         let (from, to) = connection.into_split();
         let mut log = Log::new(from);
+        let on_loops = |resolvers: Vec<String>| {
+            *listener.loops.lock() = resolvers;
+            self.report_loops(&sources.loop_check);
+        };
         let watch = async {
-            match timeout(START_TIMEOUT, log.read()).await {
+            match timeout(START_TIMEOUT, log.read(&on_loops)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(ended)) => return ended,
                 Err(_) => return ProcessError::NotReady,
@@ -206,7 +215,7 @@ impl Supervisor {
             tracing::info!(address = %listener.address, pid = new.pid(), "cluster DNS is ready");
             tokio::spawn(process::end(std::mem::take(&mut *listener.former.lock())));
             tokio::select! {
-                Err(ended) = log.read() => ended,
+                Err(ended) = log.read(&on_loops) => ended,
                 silent = self.probe(listener.address, sources) => ProcessError::Probe(silent),
             }
         };
@@ -223,6 +232,14 @@ impl Supervisor {
         // A child has to be waited for, or it stays behind as a zombie.
         tokio::spawn(async move { child.wait().await });
         Err(ended)
+    }
+
+    fn report_loops(&self, check: &Check) {
+        let resolvers: BTreeSet<String> = self.listeners.iter().flat_map(|one| one.loops.lock().clone()).collect();
+        check.fail_each(resolvers.iter().map(|resolver| {
+            let cause = format!("the resolver {resolver} sends the queries of the cluster DNS back to it, in a loop");
+            (cause, "let it forward only the cluster's domain to the cluster DNS, or name another resolver in --resolv-conf or coredns-custom")
+        }));
     }
 
     /// Probes the DNS process repeatedly and reports each result. Returns when the process stops responding.
@@ -301,11 +318,12 @@ impl Log {
 
     /// Forwards the DNS process's output lines to the agent's log, until the process reports that it is ready. Fails if the process exits
     /// first.
-    async fn read(&mut self) -> Result<(), ProcessError> {
+    async fn read(&mut self, on_loops: &(dyn Fn(Vec<String>) + Sync)) -> Result<(), ProcessError> {
         while let Ok(Some(line)) = self.lines.next_line().await {
             match line.trim().split_once(' ') {
                 _ if line == READY => return Ok(()),
                 Some((METRICS, counts)) => metrics::add(counts),
+                Some((LOOPS, resolvers)) => on_loops(serde_json::from_str(resolvers).unwrap_or_default()),
                 Some(("TRACE" | "DEBUG", text)) => tracing::debug!("DNS process: {text}"),
                 _ => {
                     if line.contains("panicked at ") {

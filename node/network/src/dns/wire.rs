@@ -12,7 +12,7 @@ const OPT: [u8; 2] = [0, 41];
 const POINTER: u8 = 0xc0;
 
 /// Returns the bytes of a DNS message's question: its name, type and class. Returns `None` unless the message has exactly one question.
-fn question(message: &[u8]) -> Option<&[u8]> {
+pub(super) fn question(message: &[u8]) -> Option<&[u8]> {
     let rest = message.get(HEADER_BYTES..).filter(|_| message[4..6] == [0, 1])?;
     let mut end = 0;
     while let length @ 1.. = *rest.get(end)? {

@@ -42,6 +42,7 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
         nodes: shared.nodes.subscribe(),
         saved_nodes: &shared.saved_nodes,
         check: shared.check("dns", FIX),
+        loop_check: shared.check("forwarding-loop", ""),
     };
     let (config, sources) = (&config, &sources);
     let serve = |leave_port| async move {

@@ -238,3 +238,38 @@ async fn query_over_tcp_is_answered_even_if_the_upstream_resolver_supports_only_
     let response = client.ask("big.example.", RecordType::A, Transport::Tcp).await;
     assert_eq!(response.answers.len(), 200);
 }
+
+#[tokio::test]
+async fn forwarding_loop_is_named_and_does_not_multiply_queries() {
+    let relay = Arc::new(UdpSocket::bind("127.0.0.1:0").await.expect("a port"));
+    let address = relay.local_addr().expect("an address").to_string();
+    let client = start(Ipv4Addr::LOCALHOST.into(), &[], &format!("forward . {address}"));
+    let server = client.udp;
+    let relayed = Arc::new(AtomicUsize::new(0));
+    let count = relayed.clone();
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, from)) = relay.recv_from(&mut buffer).await {
+            count.fetch_add(1, Relaxed);
+            let relay = relay.clone();
+            tokio::spawn(async move {
+                let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+                socket.send_to(&buffer[..length], server).await.expect("sent");
+                let mut response = [0; 512];
+                let length = socket.recv(&mut response).await.expect("a response");
+                send(&relay, Some(response[..length].to_vec()), from).await;
+            });
+        }
+    });
+    for name in ["one.example.", "two.example.", "three.example."] {
+        let response = client.ask(name, RecordType::A, Transport::Udp).await;
+        assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+    }
+    assert!(relayed.load(Relaxed) < 50, "{relayed:?}");
+    let until_it_is_named = async {
+        while !crate::dns::resolver::looping().contains(&address) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, until_it_is_named).await.expect("named");
+}
