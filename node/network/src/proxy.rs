@@ -9,6 +9,7 @@
 mod addresses;
 mod apply;
 mod budget;
+mod cluster_dns;
 mod endpoints;
 mod external_ips;
 mod firewall;

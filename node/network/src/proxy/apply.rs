@@ -126,6 +126,7 @@ impl Proxy {
         let first = configs().next()?;
         let mut own = NodeState { zone: node.zone, ..NodeState::default() };
         if first.services {
+            own.dns_redirects = known.iter().filter(|port| dns.contains(&port.pod_ip)).cloned().collect();
             own.rejected = self.budget.rejected(state, changed.as_ref(), first.mode);
             if !node.excluded {
                 own.at_localhost = node.serves_all_addresses;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::cluster_dns::or_built_in;
 use super::endpoints::{NodeTopology, PortEndpoints, endpoints, ready_here};
 use super::external_ips::Conflict;
 use super::udp::UdpFrontends;
@@ -27,6 +28,8 @@ fn is_free_at_localhost(port: u16) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NodeState {
     pub(super) zone: String,
+    /// The host ports that lead to the cluster DNS while it does not listen on port 53.
+    pub(super) dns_redirects: Vec<HostPort>,
     /// The addresses at which this node serves LoadBalancer Services that have no address of their own.
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Whether this node also serves LoadBalancer Services at 127.0.0.1.
@@ -92,7 +95,13 @@ impl Plan {
                     .or_insert_with_key(|frontends| frontends.apply(&service, conflict))
                     .clone(),
                 port: port.clone(),
-                endpoints: endpoints(state, &service, port, here),
+                endpoints: or_built_in(
+                    endpoints(state, &service, port, here),
+                    &service,
+                    port,
+                    config,
+                    &own.dns_redirects,
+                ),
             });
             plan.services.insert(service.key(), compact(ports));
             if service.health_check_node_port != 0 {

@@ -51,6 +51,11 @@ impl Selection {
         })
     }
 
+    /// Returns whether the selector is that of CoreDNS's pods.
+    pub(crate) fn is_kube_dns(&self) -> bool {
+        matches!(&self.labels[..], [(key, value)] if key == "k8s-app" && value == "kube-dns")
+    }
+
     fn matches(&self, pod: &Pod) -> bool {
         let label = |key| pod.metadata.labels.as_ref()?.get(key);
         self.labels.iter().all(|(key, value)| label(key) == Some(value))
