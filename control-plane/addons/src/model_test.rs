@@ -4,6 +4,7 @@
 //! The files and the API server are real, and time is virtual. `ADDON_SEEDS=100` runs more seeds.
 
 mod cluster;
+mod examples;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

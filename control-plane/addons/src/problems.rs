@@ -13,8 +13,7 @@ use crate::secrets;
 /// How long an add-on's problem must last before it is reported, and the delay before the add-on is retried. The delay is needed because a
 /// new CRD takes a moment to be served.
 pub const RETRY: Duration = Duration::from_secs(2);
-/// The maximum number of problems that the health check shows. Every problem is also reported as an Event.
-const MAX_SHOWN: usize = 5;
+pub const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
 
 /// Tracks the add-ons' problems, each of which is a file name and a message.
 #[derive(Default)]
@@ -47,20 +46,8 @@ impl Problems {
         for (file, message) in lasting.difference(&self.reported) {
             events.record_about(secrets::reference(file), EventType::Warning, "ApplyFailed", message);
         }
-        let messages: Vec<_> = lasting.iter().map(|(_, message)| message.clone()).collect();
-        if messages.is_empty() {
-            check.pass()
-        } else {
-            check.fail(abridged(&messages, " | "))
-        }
+        check.fail_each(lasting.iter().map(|(_, message)| (message, FIX)));
         self.reported = lasting;
         !new.is_empty()
-    }
-}
-
-pub fn abridged(all: &[String], separator: &str) -> String {
-    match all.split_at(all.len().min(MAX_SHOWN)) {
-        (shown, []) => shown.join(separator),
-        (shown, rest) => format!("{}{separator}and {} more", shown.join(separator), rest.len()),
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::addon::Addon;
 use crate::objects::{Api, Object, ObjectId, is_managed};
-use crate::problems::{Problems, RETRY, abridged};
+use crate::problems::{FIX, Problems, RETRY};
 use crate::prune::{Pruned, Pruner};
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
@@ -18,7 +18,8 @@ use crate::{Config, manifest};
 const HEAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long all manifests must be unchanged before anything is pruned, because an object may be moving to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
-const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
+/// The maximum number of objects that an Event names.
+const MAX_NAMED: usize = 5;
 
 pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
     let check = config.health.check("addons", FIX);
@@ -166,7 +167,7 @@ impl Reconciler {
             done.insert(id, (file, object));
         }
         for (file, objects) in changed {
-            self.record(file, "Applied", format!("applied {}", abridged(&objects, ", ")));
+            self.record(file, "Applied", format!("applied {}", abridged(&objects)));
         }
     }
 
@@ -250,5 +251,12 @@ impl Reconciler {
     fn record(&self, file: &str, reason: &str, message: String) {
         tracing::info!("add-on {file}: {message}");
         self.events.record_about(secrets::reference(file), EventType::Normal, reason, format!("{file}: {message}"));
+    }
+}
+
+fn abridged(objects: &[String]) -> String {
+    match objects.split_at(objects.len().min(MAX_NAMED)) {
+        (named, []) => named.join(", "),
+        (named, rest) => format!("{}, and {} more", named.join(", "), rest.len()),
     }
 }

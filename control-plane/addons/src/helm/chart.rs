@@ -19,7 +19,6 @@ use super::program::{Helm, Operation};
 use super::release::{RESOURCE_POLICY, Release, Revision};
 use super::{GROUP, HelmConfig, Key, RESYNC, write};
 use crate::objects::Api;
-use crate::problems::abridged;
 
 const FINALIZER: &str = "xebec.io/helm-uninstall";
 /// The annotation that holds Xebec's [`Record`] of a HelmChart's release, such as where Helm stores it and whether it was installed for
@@ -94,10 +93,10 @@ impl<'a> Charts<'a> {
 
     fn report(&self) {
         let failures = self.failures.lock();
-        let lines = failures
-            .iter()
-            .map(|((namespace, name), failure)| format!("HelmChart {namespace}/{name}: {}", failure.summary));
-        if failures.is_empty() { self.check.pass() } else { self.check.fail(abridged(&Vec::from_iter(lines), " | ")) }
+        self.check.fail_each(failures.iter().map(|((namespace, name), failure)| {
+            let fix = format!("`kubectl describe -n {namespace} helmchart/{name}` shows the error");
+            (format!("HelmChart {namespace}/{name}: {}", failure.summary), fix)
+        }));
     }
 
     /// Reconciles one HelmChart, and returns the delay after which to retry, if a retry is needed.

@@ -18,6 +18,9 @@ use tokio_util::sync::CancellationToken;
 const MASTERS: [&str; 2] = ["a", "b"];
 
 pub struct Cluster {
+    pub bundled: Vec<(&'static str, String)>,
+    /// The health checks of the first master.
+    pub health: health::Health,
     id: u64,
     store: MemoryStore,
     server: ApiServer,
@@ -65,6 +68,8 @@ impl Cluster {
         let store = MemoryStore::default();
         store.txn(snapshot).await.unwrap();
         Self {
+            bundled: Vec::new(),
+            health: Default::default(),
             id: rand::random(),
             server: ApiServer::start(config, Arc::new(store.clone())).await.unwrap(),
             store,
@@ -85,13 +90,13 @@ impl Cluster {
             let config = crate::Config {
                 helm: None,
                 folder: directory.join(name),
-                bundled: Vec::new(),
+                bundled: self.bundled.clone(),
                 name: name.into(),
                 cluster_id: self.id,
                 masters: Box::new(|| async { Some(MASTERS.map(String::from).into()) }.boxed()),
                 leadership: leadership.subscribe(),
                 backend: self.server.backend(),
-                health: Default::default(),
+                health: if name == MASTERS[0] { self.health.clone() } else { Default::default() },
             };
             tokio::spawn(crate::run(config, self.running.clone()));
         }
