@@ -1,4 +1,5 @@
-# What `xebec server --ingress-controller traefik` applies. To change it, copy it to DATA_DIR/server/manifests and drop the flag.
+# What `xebec server --ingress-controller traefik` applies. A master writes it to DATA_DIR/server/traefik.yaml at each start.
+# To adjust Traefik, copy that file into DATA_DIR/server/manifests, and edit the copy: its objects replace the bundled ones.
 apiVersion: v1
 kind: Namespace
 metadata:

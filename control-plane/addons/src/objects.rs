@@ -32,6 +32,8 @@ pub enum ObjectError {
     UnknownKind(String),
     #[error("this kind needs the program helm on every master, and no --disable-helm-controller")]
     HelmChart,
+    #[error("this kind needs a HelmChart and the program helm; {}", crate::traefik::HOW_TO_ADJUST)]
+    TraefikConfig,
     #[error(
         "this kind needs the CRDs of the Gateway API; --gateway-api installs them from Xebec's packages, and so does \
          kubectl apply --server-side -f {}",
@@ -256,6 +258,7 @@ impl Api {
         let resource = self.resource(&object.api_version, &object.id.kind).await?;
         let id = &object.id;
         let resource = resource.ok_or_else(|| match (id.group.as_str(), id.kind.as_str()) {
+            (crate::helm::GROUP, "HelmChartConfig") if id.name == "traefik" => ObjectError::TraefikConfig,
             (crate::helm::GROUP, "HelmChart" | "HelmChartConfig") => ObjectError::HelmChart,
             ("gateway.networking.k8s.io", "Gateway" | "GatewayClass" | "HTTPRoute")
                 if object.api_version.ends_with("/v1") =>

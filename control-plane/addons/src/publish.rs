@@ -30,7 +30,12 @@ struct SaveError {
 pub async fn run(config: &Config, client: &Client, stored: Stored) {
     let check = config.health.check("addon-folder", "fix the cause; the add-ons stay as they are meanwhile");
     let texts = config.bundled.clone();
-    let Ok(bundled) = spawn_blocking(move || parse_bundled(texts)).await else {
+    let path = config.folder.clone();
+    let parsing = spawn_blocking(move || {
+        crate::traefik::write_template(&path, &texts);
+        parse_bundled(texts)
+    });
+    let Ok(bundled) = parsing.await else {
         return;
     };
     let (mut last, mut removals) = (None, Removals::default());

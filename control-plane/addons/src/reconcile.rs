@@ -7,7 +7,7 @@ use api_client::{Client, EventRecorder, EventType, ObjectKey, Pacer};
 use health::Check;
 use tokio::time::{Instant, timeout};
 
-use crate::addon::Addon;
+use crate::addon::{Addon, is_bundled};
 use crate::objects::{Api, Object, ObjectId, is_managed};
 use crate::problems::{FIX, Problems, RETRY};
 use crate::prune::{Pruned, Pruner};
@@ -148,13 +148,14 @@ impl Reconciler {
     }
 
     async fn apply(&mut self, api: &Api, mut located: Vec<Located<'_>>) {
-        located.sort_by_key(|(.., object)| object.id.rank());
+        // The first definition of an object wins, so the administrator's files replace the objects of bundled manifests.
+        located.sort_by_key(|(file, _, object)| (object.id.rank(), is_bundled(file)));
         let mut done = BTreeMap::<ObjectId, (&str, &Object)>::new();
         let mut changed = BTreeMap::<&str, Vec<String>>::new();
         for (file, path, object) in located {
             let id = object.id.clone();
             if let Some((first, other)) = done.get(&id) {
-                if !object.equals(other) {
+                if !object.equals(other) && !is_bundled(file) {
                     self.problems.add(file, format!("{id}: {first} already defines it differently"));
                 }
                 continue;

@@ -19,6 +19,7 @@ use super::program::{Helm, Operation};
 use super::release::{RESOURCE_POLICY, Release, Revision};
 use super::{GROUP, HelmConfig, Key, RESYNC, write};
 use crate::objects::Api;
+use crate::traefik::HOW_TO_ADJUST;
 
 const FINALIZER: &str = "xebec.io/helm-uninstall";
 /// The annotation that holds Xebec's [`Record`] of a HelmChart's release, such as where Helm stores it and whether it was installed for
@@ -76,12 +77,14 @@ pub struct Charts<'a> {
     events: EventRecorder,
     check: &'a Check,
     failures: Mutex<BTreeMap<Key, Failure>>,
+    /// The resourceVersion of each HelmChartConfig that has got an Event because it has no HelmChart.
+    unused_configs: Mutex<BTreeMap<Key, String>>,
 }
 
 impl<'a> Charts<'a> {
     pub fn new(helm: &'a HelmConfig, client: Client, check: &'a Check) -> Self {
         let (api, events) = (Api::new(client.clone()), EventRecorder::start(client.clone(), "xebec-helm"));
-        Self { helm, client, api, events, check, failures: Mutex::default() }
+        Self { helm, client, api, events, check, failures: Mutex::default(), unused_configs: Mutex::default() }
     }
 
     pub fn report_crds(&self, written: Result<(), Status>) {
@@ -106,6 +109,7 @@ impl<'a> Charts<'a> {
         else {
             return Some(FIRST_RETRY);
         };
+        self.warn_of_unused_config(key, &chart, &config);
         let version =
             format!("{} {} {} {}", chart.uid(), chart.generation(), is_managed(&chart), config.resource_version());
         let last = self
@@ -140,6 +144,20 @@ impl<'a> Charts<'a> {
         };
         self.report();
         delay
+    }
+
+    /// Records one Event for each version of a HelmChartConfig that has no HelmChart.
+    fn warn_of_unused_config(&self, key: &Key, chart: &Value, config: &Value) {
+        let mut unused = self.unused_configs.lock();
+        let version = config.resource_version();
+        if config.is_null() || !chart.is_null() {
+            unused.remove(key);
+        } else if unused.insert(key.clone(), version.to_owned()).as_deref() != Some(version) {
+            let (namespace, name) = key;
+            let advice = if name == "traefik" { HOW_TO_ADJUST } else { "both need the same name and namespace" };
+            let message = format!("it has no effect, because there is no HelmChart {namespace}/{name}; {advice}");
+            self.record(config, EventType::Warning, "HelmChartNotFound", message);
+        }
     }
 
     async fn reconcile(&self, key: &Key, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
