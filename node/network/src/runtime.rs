@@ -137,6 +137,17 @@ fn supervise<F: Future<Output = TaskResult> + Send + 'static>(
     tasks.spawn(stop.run_until_cancelled_owned(supervised));
 }
 
+/// Fails a check while the built-in pod network waits for a podCIDR. It logs nothing, because every new node waits for a moment.
+fn report_pod_cidr(health: &health::Health, config: &Config, node: &LocalNode) {
+    let fix = "if the Node has the Event CIDRNotAvailable, the range of pods is used up: widen --cluster-cidr, or delete Nodes that are gone";
+    let check = health.check("pod-network-cidr", fix);
+    if config.pod_network && node.pod_cidrs.is_empty() {
+        check.pending("the masters have not given this node a podCIDR");
+    } else {
+        check.pass();
+    }
+}
+
 impl Shared {
     fn check(&self, name: &'static str, fix: &'static str) -> Check {
         self.network.health.check(name, fix)
@@ -189,6 +200,7 @@ impl Shared {
         if !(config.pod_network && config.service_proxy && config.network_policy) {
             pod_network::add_iptables_hint(&config.families()).await;
         }
+        report_pod_cidr(&self.network.health, config, node);
         if !config.pod_network || node.pod_cidrs.is_empty() {
             return Ok(pod_network::run_without_bridge(config, &check).await?);
         }
@@ -227,5 +239,20 @@ impl Shared {
             tokio::time::sleep(POLL_PERIOD).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_needs_a_pod_cidr_and_has_none_advises_a_wider_range() {
+        let health = health::Health::default();
+        for (pod_network, cidr, fails) in [(true, "", true), (true, "10.42.0.0/24", false), (false, "", false)] {
+            let node = LocalNode { pod_cidrs: Vec::from_iter(cidr.parse::<ipnet::IpNet>()), ..LocalNode::default() };
+            report_pod_cidr(&health, &Config { pod_network, ..Config::default() }, &node);
+            assert_eq!(health.problems().iter().any(|problem| problem.fix.contains("--cluster-cidr")), fails);
+        }
     }
 }
