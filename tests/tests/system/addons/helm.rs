@@ -122,6 +122,7 @@ fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_c
     fs::write(manifests.join("shop.yaml.skip"), "")?;
 
     let configure = |values| setup.apply(&object("HelmChartConfig", "shop", json!({"values": values})));
+    setup.apply(&object("HelmChartConfig", "traefik", json!({"values": {"a": "b"}})))?;
     configure(json!({"fail": "hunter2"}))?;
     setup.has_status("shop", "hunter2")?;
     let status = eventually("a problem", WAIT_TIMEOUT, || {
@@ -131,6 +132,7 @@ fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_c
     ensure!(!(status + &kubectl.run("get events -A")?).contains("hunter2"));
     configure(json!({"b": "config", "c": "config", "claims": ["one"]}))?;
     setup.shows("shop", "2:own:config:x,y")?;
+    super::has_event(kubectl, "copy DATA_DIR/server/traefik.yaml")?;
 
     kubectl.run("delete helmchart -n kube-system shop --wait=false")?;
     setup.has_status("shop", "helm uninstall -n default shop")?;

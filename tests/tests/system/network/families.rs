@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Host, Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
+use tests::{Host, Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token, xebec};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -139,7 +139,8 @@ fn an_ipv4_cluster_can_be_converted_to_dual_stack() -> Result<()> {
 fn masters_with_different_flags_use_the_most_recently_changed_setting() -> Result<()> {
     const RANGE: &str = "--service-node-port-range";
     let network = Network::new()?;
-    let flags = ["--disable-agent".to_owned(), format!("{RANGE}=20000-20009")];
+    let flags =
+        ["--disable-agent".to_owned(), format!("{RANGE}=20000-20009"), "--cluster-cidr=10.50.0.0/24".to_owned()];
     let mut first = start(network.host(10)?, "server", "first", &flags)?;
     let kubectl = first.kubectl()?;
     let join = join_flags(&first, "server", &first.host.address.to_string())?;
@@ -156,8 +157,38 @@ fn masters_with_different_flags_use_the_most_recently_changed_setting() -> Resul
     restart_with(&mut second, RANGE, &[&format!("{RANGE}=21000-21009"), "--disable=coredns"])?;
     has_range("21000-21009")?;
     contains(&kubectl.fail("-n kube-system get service kube-dns", "")?, "not found")?;
+    resize_pod_ranges(&kubectl)?;
     first.upgrade(tests::binary()?)?;
     has_range("21000-21009")?;
+    let settings = eventually("the settings", WAIT_TIMEOUT, || xebec(kubectl.kubeconfig(), &["cluster", "settings"]))?;
+    contains(&settings, "--cluster-cidr=10.50.0.0/24 of first has no effect")?;
     kubectl.run("create service nodeport inside --tcp=80")?;
     shows(&kubectl, "get service inside", "80:2100")
+}
+
+/// Uses up the cluster CIDR 10.50.0.0/24, and makes room for one node by a wider range, and for another by a longer mask.
+fn resize_pod_ranges(kubectl: &Kubectl) -> Result<()> {
+    let create = |kind: &str, name: &str, rest: &str| {
+        kubectl.run_with("create -f -", &format!("kind: {kind}\nmetadata: {{name: {name}}}\n{rest}\n"))
+    };
+    let set = |setting: &str, expected: &str| {
+        eventually(setting, WAIT_TIMEOUT, || {
+            contains(
+                &format!("{:?}", xebec(kubectl.kubeconfig(), &["cluster", "settings", "--set", setting])),
+                expected,
+            )
+        })
+    };
+    let machine =
+        "apiVersion: v1\nspec: {podCIDR: 10.50.0.0/25}\nstatus: {addresses: [{type: ExternalIP, address: 10.50.4.1}]}";
+    create("Node", "a", machine)?;
+    create("Node", "b", "apiVersion: v1")?;
+    create("ServiceCIDR", "more", "apiVersion: networking.k8s.io/v1\nspec: {cidrs: [10.50.2.0/24]}")?;
+    set("cluster-cidr=10.50.0.0/21", "10.50.4.1 of the node a")?;
+    set("cluster-cidr=10.50.0.0/22", "10.50.2.0/24 of the ServiceCIDR more")?;
+    set("cluster-cidr=10.50.0.0/23", "command of")?;
+    shows(kubectl, "get node b -o jsonpath={.spec.podCIDR}", "10.50.1.0/24")?;
+    create("Node", "c", "apiVersion: v1")?;
+    set("node-cidr-mask-size-ipv4=25", "command of")?;
+    shows(kubectl, "get node c -o jsonpath={.spec.podCIDR}", "10.50.0.128/25")
 }
