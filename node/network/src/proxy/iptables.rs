@@ -133,7 +133,7 @@ impl Builder<'_> {
             }
         }
         for services in &self.config.service_cidrs {
-            self.filter(SERVICES, format!("-d {services} -o {BRIDGE} -j {REJECT}"));
+            self.filter(SERVICES, format!("-d {services} -o {BRIDGE} -m conntrack ! --ctstate DNAT -j {REJECT}"));
         }
     }
 

@@ -407,6 +407,20 @@ fn host_port_53_does_not_capture_queries_to_the_cluster_dns() {
     });
 }
 
+/// Checks the path on which NodeLocal DNSCache reaches the cluster DNS.
+#[test]
+fn node_reaches_an_endpoint_in_the_service_range() {
+    each_mode(false, |testbed| {
+        let dns = testbed.node.run(|| UdpSocket::bind("10.43.0.10:8080").expect("the node has the address"));
+        dns.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+        let host_ip = Some([10, 43, 0, 77].into());
+        let to_dns = HostPort { host_ip, pod_ip: [10, 43, 0, 10].into(), ..udp_host_port(53, 0) };
+        testbed.serve(web(), &[0], vec![to_dns]);
+        talker(&testbed.node, "10.43.0.77:53").send(b"?").expect("send");
+        dns.recv_from(&mut [0; 16]).expect("the question arrives");
+    });
+}
+
 /// Checks that pod traffic passes a host firewall that drops by default, as Docker and ufw set it up.
 #[test]
 fn pod_traffic_passes_a_firewall_that_drops_by_default() {

@@ -93,7 +93,7 @@ fn load_balancer_with_local_policy_and_source_ranges_gets_the_expected_iptables_
             :KUBE-SERVICES - [0:0]
             -A KUBE-SERVICES -d 192.0.2.80 -p tcp -m tcp --dport 80 -m comment --comment ns1/svc1:p80 -j DROP
             -A KUBE-SERVICES -m addrtype --dst-type LOCAL -p tcp -m tcp --dport 30080 -m comment --comment ns1/svc1:p80 -j DROP
-            -A KUBE-SERVICES -d 10.43.0.0/16 -o xebec0 -j KUBE-REJECT
+            -A KUBE-SERVICES -d 10.43.0.0/16 -o xebec0 -m conntrack ! --ctstate DNAT -j KUBE-REJECT
             COMMIT
         "#]],
     );
@@ -125,7 +125,7 @@ fn iptables_rules_reject_a_service_without_endpoints_and_forward_a_host_port_to_
             :KUBE-SERVICES - [0:0]
             -A KUBE-SERVICES -d 10.43.0.5 -p tcp -m tcp --dport 80 -m comment --comment ns1/svc1:p80 -j KUBE-REJECT
             -A KUBE-SERVICES -m addrtype --dst-type LOCAL -p tcp -m tcp --dport 30080 -m comment --comment ns1/svc1:p80 -j KUBE-REJECT
-            -A KUBE-SERVICES -d 10.43.0.0/16 -o xebec0 -j KUBE-REJECT
+            -A KUBE-SERVICES -d 10.43.0.0/16 -o xebec0 -m conntrack ! --ctstate DNAT -j KUBE-REJECT
             COMMIT
         "#]],
     );

@@ -93,8 +93,11 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
         format!("{pool_ports} fib daddr type local goto refuse"),
         format!("{pool_ports} {ip} saddr != {pods} fib saddr type != local goto refuse"),
     ];
-    let unallocated =
-        config.service_cidrs.iter().map(|cidr| format!("{ip} daddr {cidr} oifname \"{BRIDGE}\" goto refuse"));
+    // The node's own packets still name the bridge here after they were translated to an endpoint in the range, such as the cluster DNS.
+    let unallocated = config
+        .service_cidrs
+        .iter()
+        .map(|cidr| format!("{ip} daddr {cidr} oifname \"{BRIDGE}\" ct status & dnat == 0 goto refuse"));
     set.fixed_chain("no-endpoints", refused.into_iter().chain(unallocated).collect());
     for hook in ["input", "forward", "output"] {
         let specification = format!("type filter hook {hook} priority filter; policy accept;");
