@@ -7,9 +7,9 @@ use api_client::{Client, EventRecorder, EventType, ObjectKey, Pacer};
 use health::Check;
 use tokio::time::{Instant, timeout};
 
-use crate::addon::Addon;
+use crate::addon::{Addon, is_bundled};
 use crate::objects::{Api, Object, ObjectId, is_managed};
-use crate::problems::{Problems, RETRY, abridged};
+use crate::problems::{FIX, Problems, RETRY};
 use crate::prune::{Pruned, Pruner};
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
@@ -18,7 +18,8 @@ use crate::{Config, manifest};
 const HEAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long all manifests must be unchanged before anything is pruned, because an object may be moving to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
-const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
+/// The maximum number of objects that an Event names.
+const MAX_NAMED: usize = 5;
 
 pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
     let check = config.health.check("addons", FIX);
@@ -147,13 +148,14 @@ impl Reconciler {
     }
 
     async fn apply(&mut self, api: &Api, mut located: Vec<Located<'_>>) {
-        located.sort_by_key(|(.., object)| object.id.rank());
+        // The first definition of an object wins, so the administrator's files replace the objects of bundled manifests.
+        located.sort_by_key(|(file, _, object)| (object.id.rank(), is_bundled(file)));
         let mut done = BTreeMap::<ObjectId, (&str, &Object)>::new();
         let mut changed = BTreeMap::<&str, Vec<String>>::new();
         for (file, path, object) in located {
             let id = object.id.clone();
             if let Some((first, other)) = done.get(&id) {
-                if !object.equals(other) {
+                if !object.equals(other) && !is_bundled(file) {
                     self.problems.add(file, format!("{id}: {first} already defines it differently"));
                 }
                 continue;
@@ -166,7 +168,7 @@ impl Reconciler {
             done.insert(id, (file, object));
         }
         for (file, objects) in changed {
-            self.record(file, "Applied", format!("applied {}", abridged(&objects, ", ")));
+            self.record(file, "Applied", format!("applied {}", abridged(&objects)));
         }
     }
 
@@ -250,5 +252,12 @@ impl Reconciler {
     fn record(&self, file: &str, reason: &str, message: String) {
         tracing::info!("add-on {file}: {message}");
         self.events.record_about(secrets::reference(file), EventType::Normal, reason, format!("{file}: {message}"));
+    }
+}
+
+fn abridged(objects: &[String]) -> String {
+    match objects.split_at(objects.len().min(MAX_NAMED)) {
+        (named, []) => named.join(", "),
+        (named, rest) => format!("{}, and {} more", named.join(", "), rest.len()),
     }
 }
