@@ -115,6 +115,10 @@ impl Builder<'_> {
     /// Adds the rules that come after the rules of all Services: the jump to the NodePort chain, and the rejection of packets that no
     /// Service has matched.
     fn end(&mut self, pool_addresses: &BTreeSet<IpAddr>) {
+        // What no Service has taken may be for a host in the range. The mark would masquerade it, and let it pass the firewall.
+        for services in &self.config.service_cidrs {
+            self.nat(SERVICES, format!("-d {services} -j MARK --set-xmark 0x0/0x4000"));
+        }
         let dns = self.config.cluster_dns;
         // These addresses of the node have no NodePorts. The kernel does not route from ::1 to a pod.
         let loopback = (self.config.family() == IpFamily::V6).then_some(Ipv6Addr::LOCALHOST.into());

@@ -327,6 +327,11 @@ fn node_whose_lan_is_inside_the_range_of_services_stays_reachable_and_reaches_it
             client.run(move || connect(address)).expect(address);
         }
         assert_eq!(answering(&testbed.node, "10.43.0.5:80"), [0]);
+
+        respond_as(&testbed.outside, 9);
+        testbed.node.ip("route add 10.43.200.1 dev uplink src 192.0.2.2");
+        let (_, client) = ask(&testbed.node, "10.43.200.1:8080").expect("a response");
+        assert_eq!(client.to_string(), "192.0.2.2", "traffic to a neighbour is not masqueraded");
     });
 }
 

@@ -51,6 +51,7 @@ fn iptables_rules_for_session_affinity_send_a_recent_client_to_the_same_endpoint
             -A KUBE-SEP-JYXOPNVRNPEOP6SO -p tcp -m tcp -m recent --name KUBE-SEP-JYXOPNVRNPEOP6SO --set -j DNAT --to-destination 10.42.1.2:8080
             -A KUBE-SERVICES ! -s 10.42.0.0/16 -d 10.43.0.0/16 -j KUBE-MARK-MASQ
             -A KUBE-SERVICES -d 10.43.0.5 -p tcp -m tcp --dport 80 -m comment --comment ns1/svc1:p80 -j KUBE-SVC-XPGD46QRK7WJZT7O
+            -A KUBE-SERVICES -d 10.43.0.0/16 -j MARK --set-xmark 0x0/0x4000
             -A KUBE-SERVICES ! -d 10.43.0.10 -m addrtype --dst-type LOCAL -j KUBE-NODEPORTS
             -A KUBE-SVC-XPGD46QRK7WJZT7O -m recent --name KUBE-SEP-HE5KB7TWCVLQRTFQ --rcheck --seconds 10800 --reap -j KUBE-SEP-HE5KB7TWCVLQRTFQ
             -A KUBE-SVC-XPGD46QRK7WJZT7O -m recent --name KUBE-SEP-JYXOPNVRNPEOP6SO --rcheck --seconds 10800 --reap -j KUBE-SEP-JYXOPNVRNPEOP6SO
@@ -86,6 +87,7 @@ fn load_balancer_with_local_policy_and_source_ranges_gets_the_expected_iptables_
             -A KUBE-SERVICES ! -s 10.42.0.0/16 -d 10.43.0.0/16 -j KUBE-MARK-MASQ
             -A KUBE-SERVICES -d 10.43.0.5 -p tcp -m tcp --dport 80 -m comment --comment ns1/svc1:p80 -j KUBE-SVC-XPGD46QRK7WJZT7O
             -A KUBE-SERVICES -d 192.0.2.80 -p tcp -m tcp --dport 80 -m comment --comment ns1/svc1:p80 -j KUBE-FW-XPGD46QRK7WJZT7O
+            -A KUBE-SERVICES -d 10.43.0.0/16 -j MARK --set-xmark 0x0/0x4000
             -A KUBE-SERVICES ! -d 10.43.0.10 -m addrtype --dst-type LOCAL -j KUBE-NODEPORTS
             -A KUBE-SVC-XPGD46QRK7WJZT7O -j KUBE-SEP-JYXOPNVRNPEOP6SO
             COMMIT

@@ -45,16 +45,20 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, pods) = (config.family().nft(), config.cluster_cidr);
     // From outside to a cluster IP: the response must come back through this node.
     let masquerade = |cidr| format!("{ip} saddr != {pods} {ip} daddr {cidr} jump mark-masquerade");
-    let masqueraded = config.service_cidrs.iter().map(masquerade);
-    let services = [
-        Some(format!("{ip} daddr . meta l4proto . th dport vmap @service-ips")),
+    let mut services: Vec<String> = config.service_cidrs.iter().map(masquerade).collect();
+    services.push(format!("{ip} daddr . meta l4proto . th dport vmap @service-ips"));
+    // What no Service has taken may be for a host in the range. The mark would masquerade it, and let it pass the firewall.
+    let other_bits = !MASQUERADE_MARK;
+    let unmark = |cidr| format!("{ip} daddr {cidr} meta mark set meta mark & {other_bits:#x}");
+    services.extend(config.service_cidrs.iter().map(unmark));
+    let without_node_ports = [
         // The cluster DNS has an address of this node, and ports of its own.
         config.cluster_dns.map(|dns| format!("{ip} daddr {dns} return")),
         Some(format!("{ip} daddr @pool-addresses return")),
         // The kernel does not route from ::1 to a pod.
         (config.family() == IpFamily::V6).then(|| "ip6 daddr ::1 return".to_owned()),
     ];
-    let mut services: Vec<String> = masqueraded.chain(services.into_iter().flatten()).collect();
+    services.extend(without_node_ports.into_iter().flatten());
     services.extend(node_ports(config, "vmap @service-node-ports"));
     services.push(format!("{LOCAL_PORT} vmap @host-ports"));
     set.fixed_chain("services", services);
