@@ -3,7 +3,7 @@
 //!
 //! A frame from one pod to another on the same bridge would bypass connection tracking, and the response to a translated connection would
 //! arrive untranslated. Instead of relying on the `br_netfilter` module, the rules address such frames to the bridge itself, which routes
-//! them. This module must not know Services.
+//! them. This module must not know single Services.
 
 use super::plan::{Plan, Subnet};
 use super::{BRIDGE, sysctls};
@@ -73,9 +73,10 @@ fn table(subnet: &Subnet) -> String {
         ),
     };
     let dns = dns_chain(subnet).unwrap_or_default();
+    let services = services_chain(subnet);
     format!(
         r#"table {ip} {TABLE} {{
-  {own}{dns}
+  {own}{dns}{services}
   chain forward {{
     type filter hook forward priority filter; policy accept;
     iifname "{BRIDGE}" ct state invalid drop
@@ -103,6 +104,33 @@ fn dns_chain(subnet: &Subnet) -> Option<String> {
     meta skgid {DNS_GROUP} {ip} daddr {cluster} {ip} daddr != {pods} meta mark set meta mark & {other_bits:#x} snat to {source} fully-random
   }}"
     ))
+}
+
+/// Renders the nftables chain that sets the source address of connections to Services, whichever proxy has translated them.
+///
+/// The node's own connections to a cluster IP get the bridge's address, which every pod can answer, whatever route they began on. Marked
+/// connections are masqueraded here because the place of a proxy's rule in iptables' `POSTROUTING` depends on the order of starts.
+fn services_chain(subnet: &Subnet) -> String {
+    let ip = subnet.family.nft();
+    let gateway = subnet.gateway;
+    let unmark = format!("meta mark set meta mark & {:#x}", !MASQUERADE_MARK);
+    let mut rules = Vec::new();
+    for range in &subnet.service_cidrs {
+        let from_node = format!("ct original {ip} daddr {range} fib saddr type local");
+        for endpoints in [format!("{ip} daddr {}", subnet.cluster_cidr), "oifname \"lo\"".to_owned()] {
+            rules.push(format!("{from_node} {endpoints} {unmark} snat to {gateway}"));
+        }
+    }
+    let rules = rules.join("\n    ");
+    format!(
+        "
+  chain services {{
+    type nat hook postrouting priority srcnat - 8; policy accept;
+    ct status & dnat == 0 return
+    {rules}
+    meta mark & {MASQUERADE_MARK:#x} != 0 {unmark} masquerade fully-random
+  }}"
+    )
 }
 
 /// Applies the pod network's rules in one transaction.

@@ -336,6 +336,19 @@ fn node_whose_lan_is_inside_the_range_of_services_stays_reachable_and_reaches_it
 }
 
 #[test]
+fn snat_rule_that_the_owner_inserts_later_does_not_apply_to_what_a_service_masquerades() {
+    if let Some(reason) = missing(&["iptables"]) {
+        return testbed_core::skip::because(reason);
+    }
+    each_mode(false, |testbed| {
+        testbed.serve(web(), &[0], Vec::new());
+        testbed.node.sh("iptables -t nat -I POSTROUTING -s 192.0.2.1 -j SNAT --to-source 192.0.2.2");
+        let (_, client) = ask(&testbed.outside, "192.0.2.2:30080").expect("a response");
+        assert_eq!(client.to_string(), "10.42.0.1");
+    });
+}
+
+#[test]
 fn clients_with_session_affinity_keep_their_endpoint() {
     each_mode(false, |testbed| {
         let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});
