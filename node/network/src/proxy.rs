@@ -63,7 +63,7 @@ pub struct ProxyConfig {
     pub node_ip: Option<IpAddr>,
     /// The CIDR that contains the addresses of all pods. Traffic to a cluster IP from outside this CIDR is masqueraded.
     pub cluster_cidr: IpNet,
-    /// The CIDR ranges of cluster IPs. Traffic to an address in these ranges that no Service has is rejected.
+    /// The CIDR ranges of cluster IPs. Traffic to them that no Service takes is rejected if the host has no route for it.
     pub service_cidrs: Vec<IpNet>,
     /// The ranges of the addresses at which NodePorts are open. If there is none, they are open at all addresses.
     pub node_port_cidrs: Vec<IpNet>,

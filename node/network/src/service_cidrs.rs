@@ -81,7 +81,7 @@ impl ServiceCidrs {
     }
 }
 
-/// Returns the Service ranges that the node serves: the configured ranges, followed by those in `texts`. The node routes these ranges
+/// Returns the Service ranges that the node serves: the configured ranges, followed by those in `texts`. The node may route these ranges
 /// to its bridge. A further range that includes the addresses of the node or of pods is therefore left out: it could cut the node off, so
 /// that it would not even learn that the range was deleted.
 fn served(config: &Config, texts: &[String]) -> Vec<IpNet> {

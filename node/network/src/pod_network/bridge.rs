@@ -2,6 +2,7 @@
 //!
 //! [`repairs`] compares the plan with the kernel's current state, and does no I/O. [`reconcile`] makes the changes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
@@ -138,9 +139,9 @@ fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: 
     let missing = gateways.iter().filter(|gateway| !observed.addresses.contains(gateway));
     repairs.extend(missing.copied().map(Repair::AddAddress));
 
-    let is_routed = |range: &&IpNet| !is_network_of_host(range, bridge, observed);
+    let is_routed = |range: &&IpNet| !is_routed_by_host(range, bridge, observed);
     for subnet in &plan.subnets {
-        // The others make Services reachable from a host without a default route, from an address that pods can answer to.
+        // The others make Services reachable from a host without a default route.
         for to in [subnet.pod_cidr].into_iter().chain(subnet.service_cidrs.iter().filter(is_routed).copied()) {
             let mut routes = observed.routes.iter();
             if !routes.any(|route| route.to == to && route.device == Some(bridge.index)) {
@@ -166,12 +167,14 @@ fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: 
     repairs
 }
 
-/// Returns whether the host needs a Service range for a network of its own, so that a route to the bridge would cut it off: another device
-/// has a route to exactly that range, or an address in it whose subnet covers it. A narrower subnet or route wins by itself.
-fn is_network_of_host(range: &IpNet, bridge: &Link, observed: &Observed) -> bool {
-    let has_route = observed.routes.iter().any(|route| route.to == *range && route.device != Some(bridge.index));
-    let mut networks = observed.addresses.iter().map(|found| found.address);
-    has_route || networks.any(|network| range.contains(&network.addr()) && network.prefix_len() <= range.prefix_len())
+/// Returns whether the host itself routes a whole Service range, as with a default route. Its connections then reach the proxy's rules
+/// anyway, and a route to the bridge would cut it off from hosts in that range. A narrower route wins by itself.
+fn is_routed_by_host(range: &IpNet, bridge: &Link, observed: &Observed) -> bool {
+    let covering =
+        observed.routes.iter().filter(|route| route.to.contains(range) && route.device != Some(bridge.index));
+    let best = covering.max_by_key(|route| (route.to.prefix_len(), Reverse(route.metric)));
+    // A route such as `unreachable` has no device, or the loopback device. One for exactly this range must not be replaced.
+    best.is_some_and(|route| route.to == *range || route.device.is_some_and(|device| device != LOOPBACK))
 }
 
 async fn apply(handle: &Handle, plan: &Plan, bridge: u32, repair: &Repair) -> Result<(), Error> {
@@ -256,12 +259,18 @@ mod tests {
         let gone = Repair::RemoveRoute(route("10.44.0.0/24").to);
         assert_eq!(found(1500, &observed), [gone], "a ServiceCIDR was deleted");
         observed.routes.pop();
-        for lan in ["10.43.200.21/16", "10.43.200.21/8"] {
-            observed.addresses.push(address(9, lan));
-            let yielded = Repair::RemoveRoute(route("10.43.0.0/16").to);
-            assert_eq!(found(1500, &observed), [yielded], "the host's network is {lan}");
-            observed.addresses.pop();
+        for (to, device, yields) in [
+            ("10.43.200.0/24", Some(9), false),
+            ("::/0", Some(9), false),
+            ("0.0.0.0/0", Some(9), true),
+            ("10.0.0.0/8", None, false),
+            ("10.43.0.0/16", Some(9), true),
+        ] {
+            observed.routes.push(crate::kernel::netlink::Route { device, ..route(to) });
+            let expected = Vec::from_iter(yields.then_some(Repair::RemoveRoute(route("10.43.0.0/16").to)));
+            assert_eq!(found(1500, &observed), expected, "the host also has a route to {to}");
         }
+        observed.routes.truncate(2);
         observed.links[0] = link(3, "veth1", None);
         assert_eq!(found(1500, &observed), [Repair::Attach(3), Repair::Hairpin(3)]);
     }

@@ -349,6 +349,32 @@ fn snat_rule_that_the_owner_inserts_later_does_not_apply_to_what_a_service_masqu
 }
 
 #[test]
+fn network_in_the_range_of_services_behind_the_default_route_stays_reachable() {
+    each_mode(false, |testbed| {
+        testbed.outside.ip("addr add 10.43.200.1/32 dev eth0");
+        testbed.outside.ip("route add 192.0.2.2 dev eth0 src 10.43.200.1");
+        testbed.node.sh("ip route add default via 192.0.2.1; echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter");
+        let network = testbed.network.clone();
+        testbed.node.block_on(|| async move { pod_network::configure(&network).await }).expect("network");
+        testbed.serve(web(), &[0], Vec::new());
+        respond_as(&testbed.node, 8);
+        respond_as(&testbed.outside, 9);
+        // The endpoint is routed like a pod of another node on the link.
+        testbed.outside.sh("ip addr add 10.42.0.2/32 dev eth0; ip route add 10.42.0.1 via 192.0.2.2");
+        testbed.node.ip("route add 10.42.0.2 via 192.0.2.1");
+        for (from, to, expected) in [
+            (&testbed.outside, "192.0.2.2:8080", "8 10.43.200.1"),
+            (&*testbed.node, "10.43.200.1:8080", "9 192.0.2.2"),
+            (&testbed.pods[1], "10.43.200.1:8080", "9 192.0.2.2"),
+            (&*testbed.node, "10.43.0.5:80", "9 10.42.0.1"),
+        ] {
+            let (server, client) = ask(from, to).expect(to);
+            assert_eq!(format!("{server} {client}"), expected, "{to}");
+        }
+    });
+}
+
+#[test]
 fn clients_with_session_affinity_keep_their_endpoint() {
     each_mode(false, |testbed| {
         let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});

@@ -20,7 +20,7 @@ spec: {clusterIP: 10.44.0.80, selector: {app: web}, ports: [{port: 80, targetPor
 ";
 
 #[test]
-fn additional_service_cidr_is_routed_and_masqueraded_until_it_is_deleted() -> Result<()> {
+fn additional_service_cidr_is_served_and_masqueraded_until_it_is_deleted() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;
@@ -29,13 +29,13 @@ fn additional_service_cidr_is_routed_and_masqueraded_until_it_is_deleted() -> Re
     kubectl.run_with("apply -f -", WEB)?;
     eventually("the range is served", TIMEOUT, || {
         kubectl.run_with("apply -f -", FURTHER)?;
-        contains(&sh("ip route get 10.44.0.80")?, "dev xebec0 src 10.42.0.1")?;
+        contains(&sh("nft list chain ip xebec-pods services")?, "daddr 10.44.0.0/24")?;
         contains(&sh("nft list chain ip xebec services")?, "daddr 10.44.0.0/24 jump mark-masquerade")?;
         contains(&Curl::on(&master.host, "http://10.44.0.80").timeout_seconds(2).body()?, "on master")
     })?;
     kubectl.run("delete service/further servicecidr/further --wait=false")?;
     eventually("the range is gone", TIMEOUT, || {
-        let left = sh("ip route; nft list table ip xebec")?;
+        let left = sh("ip route; nft list table ip xebec; nft list table ip xebec-pods")?;
         ensure!(!left.contains("10.44.0."), "{left}");
         Ok(())
     })

@@ -57,7 +57,7 @@ impl Tables {
 
     /// Returns the input for `iptables-restore --noflush` that changes `old` into these tables; it is empty if they are equal.
     pub(in crate::proxy) fn since(&self, old: &Tables) -> String {
-        // Translation first: what it no longer catches is refused by the address of Services, whatever the other table says.
+        // Translation first: a Service that gains an endpoint is served before it is no longer refused.
         table("nat", &old.nat, &self.nat) + &table("filter", &old.filter, &self.filter)
     }
 }

@@ -158,6 +158,9 @@ fn testbed(mode: ProxyMode) -> Option<(Testbed, Agent)> {
     testbed.serve(web(), &[2], Vec::new());
     let agent = start(&testbed);
     shows(&testbed, &["10.42.9.0/24 via", "10.42.1.0/24 via"]);
+    eventually("the default route serves for Services", || {
+        Some(sh(&testbed, "ip route show 10.43.0.0/16")).filter(|route| !route.is_empty())
+    });
     Some((testbed, agent))
 }
 
