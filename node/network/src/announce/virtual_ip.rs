@@ -47,6 +47,7 @@ pub struct VirtualIp {
 /// The state of a machine while it leads.
 struct Term {
     link: u32,
+    mac: Mac,
     election: Election,
     /// The socket for ARP or NDP.
     neighbours: PacketSocket,
@@ -103,6 +104,15 @@ impl VirtualIp {
             let claim = claims.into_iter().find(|claim| claim.address == self.address);
             if sender.node == self.own.node {
                 self.was_held = Some(claim.is_some());
+                // A former leader that was frozen claims the address until it learns of its successor. The handover then begins anew.
+                if let Some(term) = &mut self.term
+                    && claim.is_some()
+                    && term.held_since.is_some()
+                    && term.mac != packet.from
+                {
+                    term.held_since = Some(now);
+                    term.held_for = Some(Duration::ZERO);
+                }
             } else if let Some(claim) = claim
                 && let Some(term) = &mut self.term
                 && term.link == packet.link
@@ -114,14 +124,22 @@ impl VirtualIp {
         }
     }
 
-    fn begin_term(&self, link: u32, now: Instant) -> Result<Term, AnnounceError> {
+    fn begin_term(&self, link: &Link, now: Instant) -> Result<Term, AnnounceError> {
         let neighbours = PacketSocket::open(if self.address.is_ipv4() { packets::ARP } else { packets::IPV6 })?;
         let mut election = Election::new(self.own.node, now);
         election.set_candidates(&[(self.address, Fitness::default())].into(), |_| false, now);
         if self.was_held == Some(true) {
             election.resume(self.address, now);
         }
-        Ok(Term { link, election, neighbours, held_since: None, held_for: None, conflict: None })
+        Ok(Term {
+            link: link.index,
+            mac: link.mac,
+            election,
+            neighbours,
+            held_since: None,
+            held_for: None,
+            conflict: None,
+        })
     }
 
     /// Probes for the virtual IP until it is known to be free. From then on, adds it to the interface or renews it there, and announces it.
@@ -140,7 +158,7 @@ impl VirtualIp {
         }
         self.receive_advertisements();
         let now = Instant::now();
-        let term = self.term.take().map_or_else(|| self.begin_term(link.index, now), Ok)?;
+        let term = self.term.take().map_or_else(|| self.begin_term(link, now), Ok)?;
         let term = self.term.insert(term);
         let held_before = term.held_since.is_some();
         let outgoing = term.step(address, &links, now);

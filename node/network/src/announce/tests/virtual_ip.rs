@@ -64,6 +64,21 @@ fn virtual_ip_is_left_to_a_host_that_responds_late_also_by_the_next_leader() {
 }
 
 #[test]
+fn leader_keeps_the_virtual_ip_when_its_frozen_predecessor_wakes_up() {
+    if let Some(reason) = missing(&["ip"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let (_switch, hosts) = lan();
+    let [former, leader] = hosts.each_ref().map(|host| Master::new(host, 1));
+    former.follow();
+    leader.follow();
+    // After these rounds, the leader probes and would yield to another host.
+    assert!((0..12).all(|_| leader.lead()));
+    assert!(former.lead());
+    assert!((0..4).all(|_| leader.lead()));
+}
+
+#[test]
 fn virtual_ip_of_another_cluster_is_not_taken_while_its_holder_is_gone() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
