@@ -32,8 +32,8 @@ use crate::service_cidrs::ServiceCidrs;
 use crate::services::ServiceCache;
 
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
-const DNS_FIX: &str =
-    "let the host's firewall accept port 53 from pods; if the Service kube-dns selects pods, check those";
+const DNS_FIX: &str = "let the host's firewall accept port 53 from pods; reboot if k3s or kube-proxy has left rules here; \
+     if the Service kube-dns selects pods, check those, and let their NetworkPolicies admit the cluster CIDR";
 const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and kernel modules";
 
 /// The configuration, API client and shared state that are needed to start the node's networking.
