@@ -42,7 +42,7 @@ pub fn across_nodes(kubectl: &Kubectl, nodes: &[&str]) -> Result<()> {
     ensure!(pods.len() == nodes.len(), "{list}");
     for pod in pods {
         eventually("all nodes answer", WAIT_TIMEOUT, || {
-            let requests = format!("for i in $(seq {}); do wget -q -O - http://web; done", 5 * nodes.len());
+            let requests = format!("for i in $(seq {}); do timeout 10 wget -q -O - http://web; done", 5 * nodes.len());
             let answers = kubectl.run(&format!("exec {pod} -- sh -ec '{requests}'"))?;
             let mut nodes = nodes.iter();
             nodes.try_for_each(|node| contains(&answers, &format!("on {node}")))

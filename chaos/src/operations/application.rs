@@ -69,7 +69,7 @@ pub async fn volume_data(cluster: &Cluster) -> Result<String> {
 
 /// Runs a Job that calls the application by name. It needs controllers, scheduler, node, tokens, DNS and the service proxy.
 pub async fn run_job(cluster: &Cluster) -> Result<()> {
-    let script = "until wget -q -O- http://shop.shop.svc.cluster.local/id; do sleep 1; done";
+    let script = "until timeout 10 wget -q -O- http://shop.shop.svc.cluster.local/id; do sleep 1; done";
     let job = json!({"metadata": {"generateName": "probe-"}, "spec": {"template": {"spec": {
         "restartPolicy": "Never",
         "containers": [{"name": "probe", "image": IMAGE, "command": ["sh", "-c", script]}],

@@ -33,7 +33,7 @@ fn sh(script: &str) -> Result<String> {
 fn serves(cluster: &Run) -> Result<()> {
     cluster.kubectl.run("wait pod web --for condition=Ready --timeout 180s")?;
     eventually("the Service responds", TIMEOUT, || {
-        contains(&cluster.kubectl.run("exec web -- wget -qO- http://web:8080")?, "hello")
+        contains(&cluster.kubectl.run("exec web -- timeout 10 wget -qO- http://web:8080")?, "hello")
     })?;
     contains(&cluster.kubectl.run("logs web")?, "hello")?;
     contains(&cluster.kubectl.run("get --raw /api/v1/namespaces/default/services/web:8080/proxy/")?, "hello")
