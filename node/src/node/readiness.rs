@@ -5,9 +5,23 @@ use std::time::{Duration, Instant};
 use health::Problem;
 use node_server::healthz::STARTUP;
 
-/// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable. The entry `proxy`
-/// also covers the checks whose names begin with `proxy-`.
-const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
+/// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable.
+const REQUIRED_CHECKS: &[&str] = &[
+    STARTUP,
+    "runtime",
+    "runtime-containers",
+    "runtime-images",
+    "runtime-pleg",
+    "pod-network",
+    "pod-network-cidr",
+    "pod-network-task",
+    "routes",
+    "routes-task",
+    "proxy",
+    "proxy-task",
+    "dns",
+    "dns-task",
+];
 /// How long a health check that is required for readiness may fail before the node is reported NotReady. The report is delayed because it
 /// takes all the node's pods out of their Services.
 const GRACE: Duration = Duration::from_secs(5);
@@ -21,11 +35,7 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(25);
 /// Selects those of the failing health checks in `problems` that keep the node from being Ready. Returns a message with the cause and the
 /// fix for each.
 pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
-    let counts = |check: &str| {
-        let mut rests = REQUIRED_CHECKS.iter().filter_map(|name| check.strip_prefix(name));
-        check == STARTUP || rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
-    };
-    let counted = problems.iter().filter(|problem| counts(&problem.check));
+    let counted = problems.iter().filter(|problem| REQUIRED_CHECKS.contains(&problem.check.as_str()));
     counted.map(Problem::to_string).collect()
 }
 
@@ -65,7 +75,7 @@ mod tests {
 
     #[test]
     fn node_readiness_depends_only_on_the_health_checks_of_components_that_pods_need() {
-        let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
+        let checks = ["api-server", "disk", "dns", "dns-from-pods", "proxy-task"];
         assert_eq!(causes(&checks.map(problem)), ["dns: broken. Fix: repair it", "proxy-task: broken. Fix: repair it"]);
     }
 
