@@ -18,7 +18,8 @@ use crate::{cluster_dns, kubeadm, published_settings};
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
 const CHECK: &str = "bootstrap-objects";
-const FIX: &str = "let the webhook, policy or quota that the message names admit the object; the write is retried";
+pub(crate) const FIX: &str =
+    "let the webhook, policy or quota that the message names admit the object; the write is retried";
 
 /// A write that has failed.
 #[derive(Debug, thiserror::Error)]

@@ -15,6 +15,7 @@ use api_machinery::Status;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use health::{Check, FailureStreak};
 use k8s_openapi::List;
 use k8s_openapi::api::core::v1::Endpoints;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -35,22 +36,27 @@ const BATCH: usize = 1024;
 /// The API addresses of the live masters, by name.
 pub type LivingMasters = watch::Receiver<BTreeMap<String, SocketAddr>>;
 
-/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until the future is dropped.
+/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until the future is dropped. `writes` fails while they cannot be
+/// written.
 ///
 /// # Errors
 ///
 /// Fails if a watch cannot be started, or ends.
-pub async fn keep(client: Client, mut living: LivingMasters) -> Result<(), Status> {
+pub async fn keep(client: Client, mut living: LivingMasters, writes: Check) -> Result<(), Status> {
+    let failures = FailureStreak::default();
     let mut changes = changes(&client)?.ready_chunks(BATCH);
     loop {
         let masters = advertised(living.borrow_and_update().values());
         if !masters.is_empty()
             && let Err(status) = write(&client, &masters).await
         {
-            tracing::warn!(%status, "failed to update the endpoints of the Service default/kubernetes");
+            failures.fail(format!("cannot update the endpoints of the Service default/kubernetes: {status}"));
+            writes.record_causes(failures.lasting_cause());
             tokio::time::sleep(RETRY).await;
             continue;
         }
+        failures.clear();
+        writes.pass();
         let changed = async {
             tokio::time::sleep(REPAIR_PAUSE).await;
             changes.next().await
@@ -148,7 +154,38 @@ async fn delete(client: &Client, slice: &ObjectMeta) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use api_client::{Backend, Call, User, WatchStream};
+    use dyn_async::dyn_async;
+
     use super::*;
+
+    struct Rejecting;
+
+    #[dyn_async]
+    impl Backend for Rejecting {
+        async fn call(&self, _: Call) -> Result<Bytes, Status> {
+            Err(Status::internal_error("rejected"))
+        }
+
+        fn watch(&self, _: &str, _: &str) -> Result<WatchStream, Status> {
+            Ok(stream::pending().boxed())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endpoints_that_cannot_be_written_fail_a_health_check() {
+        let writes = health::Health::default().check("writes", "");
+        let living = watch::Sender::new(BTreeMap::from([("a".to_owned(), SocketAddr::from(([192, 0, 2, 1], 6443)))]));
+        let client = Client::new(Arc::new(Rejecting), User::api_server());
+        tokio::spawn(keep(client, living.subscribe(), writes.clone()));
+        tokio::time::sleep(2 * FailureStreak::REPORTED_AFTER).await;
+        assert!(!writes.passes());
+        living.send_modify(BTreeMap::clear);
+        tokio::time::sleep(2 * RETRY).await;
+        assert!(writes.passes());
+    }
 
     #[test]
     fn only_master_addresses_usable_by_other_machines_are_published_as_endpoints() {

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::endpoints::LivingMasters;
 use crate::leader_threads::STALL_FIX;
-use crate::{component_leases, endpoints};
+use crate::{bootstrap_objects, component_leases, endpoints};
 
 const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 /// How long a leader may wait for its watch caches before a health check reports that.
@@ -123,7 +123,7 @@ impl Leader {
                 let options = options.clone();
                 controllers::run_all(backend.clone(), informers, options, fence.clone(), stop).boxed()
             }),
-            self.task("master-endpoints", term, || endpoints::keep(itself.clone(), self.living.clone()).boxed()),
+            self.keep_endpoints(&itself, term),
             self.task("api-service-availability", term, || {
                 let availability = self.availability.clone();
                 availability.keep(backend.clone(), itself.clone()).map(Ok).boxed()
@@ -153,6 +153,13 @@ impl Leader {
         );
         informers.stop();
         tracing::info!("no longer leading: scheduler and controllers have stopped");
+    }
+
+    async fn keep_endpoints(&self, client: &Client, term: &CancellationToken) {
+        let writes = self.health.check("api-endpoints", bootstrap_objects::FIX);
+        let start = || endpoints::keep(client.clone(), self.living.clone(), writes.clone()).boxed();
+        self.task("master-endpoints", term, start).await;
+        writes.pass();
     }
 
     /// Waits until the watch caches, from which informers start, hold everything that earlier leaders wrote. The scheduler would otherwise

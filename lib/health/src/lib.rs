@@ -8,6 +8,7 @@
 mod backoff;
 mod check;
 mod clock;
+mod failure_streak;
 mod last_failure;
 mod probe;
 mod problem;
@@ -17,6 +18,7 @@ mod wording;
 pub use backoff::Backoff;
 pub use check::{Check, Health};
 pub use clock::ClockSteps;
+pub use failure_streak::FailureStreak;
 pub use last_failure::LastFailure;
 pub use problem::{NODE_CONDITION, Problem};
 pub use wording::{describe, describe_chain, without_debug_text};
