@@ -104,6 +104,7 @@ impl Shared {
         stopwatch.lap("Bind", response.is_ok());
         match response {
             Ok(()) => {
+                self.failed_bindings.clear();
                 metrics::scheduled(&waiting);
                 let message = format!("Successfully assigned {} to {node}", pod.key);
                 self.handle_for(pod).recorder.record(&pod.pod, EventType::Normal, "Scheduled", message);
@@ -113,6 +114,7 @@ impl Shared {
                 self.try_again(waiting, node);
             }
             Err(status) => {
+                self.failed_bindings.fail(format!("all bindings fail, last that of {}: {}", pod.key, status.message));
                 let message = format!("binding rejected: {}", status.message);
                 self.failed(waiting, node, message).await;
             }

@@ -6,7 +6,6 @@
 //! Upstream: `pkg/scheduler/scheduler.go`.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +14,11 @@ use api_client::{Backend, Change, Client, EventRecorder, Informer, Informers, Ki
 use bytes::Bytes;
 use features::Features;
 use futures::future::BoxFuture;
-use health::Check;
+use health::{Check, FailureStreak};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -41,6 +40,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(5);
 /// How long the scheduler waits for a scheduling decision in progress when this master's leadership ends. Waiting longer is unnecessary,
 /// because the store would reject the resulting binding as a write from an ended leadership term.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const BINDING_FIX: &str = "correct the webhook, policy, permission or extender that the message names";
 const PANIC_FIX: &str = "correct or delete the object that it names, and report the bug with the log";
 
 /// The state shared by the scheduling loop, the informers' callbacks and the bindings.
@@ -55,13 +55,14 @@ pub struct Shared {
     pub by_profile: HashMap<&'static str, Handle>,
     pub pods: Informer<Pod>,
     pub bindings: Arc<Semaphore>,
+    pub failed_bindings: FailureStreak,
     /// Cancelled when this term of leadership ends.
     pub term: CancellationToken,
 }
 
 /// Runs the scheduler until `shutdown` is cancelled. It may be run again later in the same process, with the informers of that leadership
 /// term. Its writes carry `fence`, so that a scheduler that has lost its leadership without noticing cannot bind anything. The health check
-/// `progress` fails while the scheduling loop is stalled.
+/// `progress` fails while the scheduling loop is stalled, or all bindings fail.
 #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
 pub fn run(
     backend: Arc<dyn Backend>,
@@ -110,6 +111,7 @@ async fn run_loop(
         handle,
         pods: pods.clone(),
         bindings: Arc::new(Semaphore::new(BINDINGS_LIMIT)),
+        failed_bindings: FailureStreak::default(),
         term: shutdown.clone(),
     });
     let _metrics = crate::metrics::register(&shared);
@@ -173,7 +175,7 @@ impl Shared {
         }
         tokio::select! {
             _ = &mut ended => {}
-            () = progress.probe(PROBE_PERIOD, STALL_TIMEOUT, || self.ping()) => {}
+            () = self.report_progress(progress) => {}
             () = self.term.cancelled() => {
                 drop(self.state.ping());
                 let _ = timeout(STOP_TIMEOUT, ended).await;
@@ -182,10 +184,16 @@ impl Shared {
         progress.pass();
     }
 
-    /// Completes when the scheduling loop is free to make its next decision.
-    async fn ping(&self) -> Result<(), Infallible> {
-        self.state.ping().await;
-        Ok(())
+    /// Keeps reporting whether the scheduling loop makes decisions, and whether they take effect. Never returns.
+    async fn report_progress(&self, progress: &Check) {
+        loop {
+            if timeout(STALL_TIMEOUT, self.state.ping()).await.is_ok() {
+                progress.fail_each(self.failed_bindings.lasting_cause().map(|cause| (cause, BINDING_FIX)));
+            } else {
+                progress.fail(format_args!("no response within {STALL_TIMEOUT:?}"));
+            }
+            sleep(PROBE_PERIOD).await;
+        }
     }
 
     fn schedule_pods(self: Arc<Self>) {

@@ -36,6 +36,7 @@ pub struct Cluster {
     pub client: Client,
     pub recorded: Arc<Recorded>,
     pub nodes: Nodes,
+    pub scheduler_health: Health,
     server: ApiServer,
     /// The backend of the scheduler and the controllers.
     faulty: Arc<Faulty>,
@@ -167,6 +168,7 @@ impl Cluster {
         let faulty = Faulty::new(server.backend(), &[]);
         let mut cluster = Self {
             nodes: Nodes::start(client.clone()),
+            scheduler_health: Health::default(),
             client,
             recorded: Recorded::new(faulty.clone()),
             server,
@@ -187,7 +189,7 @@ impl Cluster {
         self.revision().await;
         self.shutdown = CancellationToken::new();
         let informers = Informers::new(self.server.backend());
-        let progress = Health::default().check("scheduler-progress", "");
+        let progress = self.scheduler_health.check("scheduler-progress", "");
         let scheduler = scheduler::run(
             self.faulty.clone(),
             informers.clone(),

@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::agent::NODE;
-use crate::fixture::{Cluster, names};
+use crate::fixture::{Cluster, names, skip, until};
 use crate::{selector, template};
 
 async fn create_deployment(cluster: &Cluster) {
@@ -128,4 +128,29 @@ async fn quota_and_role_whose_writes_are_undone_are_paced_and_reported_but_a_bus
     let cause = |key| format!("keeps repeating a write for {key}, and is rate-limited; see what undoes it");
     let causes = Vec::from_iter(health.problems().into_iter().map(|problem| problem.cause));
     assert_eq!(causes, ["shop/undone", "sum"].map(cause));
+}
+
+#[tokio::test]
+async fn scheduler_whose_bindings_all_fail_reports_that_until_one_succeeds() {
+    let cluster = Cluster::start().await;
+    let fault = cluster.fail(Verb::Post, "/binding");
+    cluster.eventually::<ServiceAccount>("default", "default", |_| true).await;
+    let mut pod = template("db", "one");
+    pod["metadata"]["name"] = "db".into();
+    cluster.create_in::<Pod>("default", pod).await;
+    until_bindings_are_reported(&cluster, true).await;
+    drop(fault);
+    until_bindings_are_reported(&cluster, false).await;
+    cluster.stop().await;
+}
+
+async fn until_bindings_are_reported(cluster: &Cluster, expected: bool) {
+    let attempt = async || {
+        skip(Duration::from_secs(2)).await;
+        let problems = cluster.scheduler_health.problems();
+        let is_reported = problems.iter().any(|problem| problem.cause.contains("default/db"));
+        anyhow::ensure!(is_reported == expected, "{problems:?}");
+        Ok(())
+    };
+    until("the scheduler's health check", attempt).await;
 }
