@@ -135,6 +135,7 @@ impl ApiServer {
             documents: config.documents,
             extensions: config.extensions,
             health: config.health,
+            failed_writes: Default::default(),
             unchanged_applies: Default::default(),
             event_leases: EventLeases::default(),
             encryption,

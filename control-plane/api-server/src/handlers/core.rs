@@ -6,7 +6,7 @@ use admission::{Admission, WebhookServers};
 use auth::{Authenticator, Authorizer, Impersonation};
 use dialer::Dialer;
 use flow_control::FlowControl;
-use health::Health;
+use health::{FailureStreak, Health};
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregator::Aggregator;
@@ -46,6 +46,7 @@ pub(crate) struct Core {
     pub extensions: Vec<Arc<dyn Extension>>,
     /// The checks of this master, which `/readyz` shows.
     pub health: Health,
+    pub failed_writes: FailureStreak,
     pub event_leases: EventLeases,
     pub unchanged_applies: UnchangedApplies,
     pub audit: Option<Auditor>,

@@ -196,7 +196,12 @@ async fn commit(
     let mut then = vec![op];
     then.extend(extra_ops.ops);
     let txn = Txn { compares, then, otherwise: vec![Op::Get { key }], fence: cx.fence.clone() };
-    let result = core.store.txn(txn).await?;
+    let result = core.store.txn(txn).await.inspect_err(|error| {
+        if matches!(error, StoreError::Unavailable(_) | StoreError::Unknown(_) | StoreError::Internal(_)) {
+            core.failed_writes.fail(format!("all writes through this master fail: {error}"));
+        }
+    })?;
+    core.failed_writes.clear();
     if result.succeeded {
         cx.recorder.written();
     }

@@ -1,10 +1,12 @@
-//! Reports the aggregated APIs and conversion webhooks whose failure fails requests. Admission reports its own webhooks.
+//! Reports the store, aggregated APIs and conversion webhooks when they fail requests. Admission reports its own webhooks.
 
 use std::time::Duration;
 
 use crate::handlers::Core;
+use crate::storage::readiness::quorum_check;
 
 const PERIOD: Duration = Duration::from_secs(5);
+const WRITES_FIX: &str = "check the leader's disk and log, and the network between the masters, including its MTU";
 const AGGREGATED_FIX: &str =
     "see the cause with `kubectl describe apiservice`, and start its server or delete the APIService";
 const CONVERSION_FIX: &str = "start the webhook's server, or correct `spec.conversion` of the CRD";
@@ -18,6 +20,11 @@ pub(super) async fn keep_reporting(core: &Core) {
 }
 
 pub(super) fn report(core: &Core) {
+    // The writes that have failed without a quorum must not be reported once it is back.
+    if !quorum_check(&core.health).passes() {
+        core.failed_writes.clear();
+    }
+    core.health.check("writes", WRITES_FIX).record_causes(core.failed_writes.lasting_cause());
     core.health.check("aggregated-apis", AGGREGATED_FIX).record_causes(core.aggregator.problems());
     let snapshot = core.registry.snapshot();
     let converters =

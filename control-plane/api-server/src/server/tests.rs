@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api_client::Verb;
@@ -88,7 +89,7 @@ async fn stalled_master_serves_nothing_from_its_cache() {
     let cluster = Cluster::start_over(store.clone()).await;
     cluster.get("/api/v1/namespaces/default").await;
     for (is_stalled, error) in [(true, Some(503)), (false, None)] {
-        store.is_stalled.store(is_stalled, std::sync::atomic::Ordering::Relaxed);
+        store.is_stalled.store(is_stalled, Relaxed);
         for path in ["/api/v1/namespaces?resourceVersion=0", "/api/v1/namespaces/default?resourceVersion=1"] {
             let response = cluster.ask(Verb::Get, path, JSON, &Value::Null).await;
             assert_eq!(response.err().map(|(code, _)| code), error, "{path}");
@@ -164,4 +165,29 @@ async fn server_starts_and_reports_that_the_address_of_the_service_kubernetes_is
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     until_system_objects_pass(&second, true).await;
+}
+
+/// Lets the time pass at once, in steps that periodic tasks can follow.
+async fn skip_seconds(seconds: u32) {
+    tokio::time::pause();
+    for _ in 0..seconds {
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn master_whose_writes_fail_while_reads_pass_reports_that() {
+    let store = MemoryStore::default();
+    let cluster = Cluster::start_over(store.clone()).await;
+    let core = &cluster.server.core;
+    let map = json!({"metadata": {"name": "a"}});
+    for (fails, is_reported) in [(true, false), (true, true), (false, false)] {
+        skip_seconds(30).await;
+        store.fails_writes.store(fails, Relaxed);
+        let response = cluster.ask(Verb::Post, "/api/v1/namespaces/default/configmaps", JSON, &map).await;
+        assert_eq!(response.is_err(), fails);
+        super::failing_servers::report(core);
+        assert_eq!(core.health.problems().iter().any(|problem| problem.check == "writes"), is_reported);
+    }
 }

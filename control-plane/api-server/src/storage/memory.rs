@@ -44,6 +44,8 @@ pub struct MemoryStore {
     max_request_bytes: usize,
     /// Only tests set this.
     pub(crate) is_stalled: Arc<AtomicBool>,
+    /// Only tests set this.
+    pub(crate) fails_writes: Arc<AtomicBool>,
 }
 
 impl Default for MemoryStore {
@@ -74,6 +76,7 @@ impl MemoryStore {
             applied: Arc::new(watch::Sender::new(first)),
             max_request_bytes,
             is_stalled: Arc::default(),
+            fails_writes: Arc::default(),
         }
     }
 
@@ -201,6 +204,9 @@ impl Store for MemoryStore {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
+        if self.fails_writes.load(Ordering::Relaxed) {
+            return Err(StoreError::Unavailable("the leader does not respond".into()));
+        }
         let sizes = txn.then.iter().map(|op| match op {
             Op::Put { key, value, .. } => key.len() + value.len(),
             Op::Get { key } | Op::Delete { key } => key.len(),
