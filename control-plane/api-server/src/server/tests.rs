@@ -9,7 +9,10 @@ use api_client::Verb;
 use api_machinery::Status;
 use auth::UserInfo;
 use bytes::Bytes;
+use futures::FutureExt;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::MemoryStore;
 use crate::endpoints::body::RequestBody;
@@ -190,4 +193,25 @@ async fn master_whose_writes_fail_while_reads_pass_reports_that() {
         super::failing_servers::report(core);
         assert_eq!(core.health.problems().iter().any(|problem| problem.check == "writes"), is_reported);
     }
+}
+
+/// self-repair.md: "After 30 s it closes its clients' connections".
+#[tokio::test]
+async fn stalled_master_closes_the_connection_of_a_watch() {
+    let store = MemoryStore::default();
+    let cluster = Cluster::start_over(store.clone()).await;
+    cluster.grant("system:anonymous", &["watch"], "", &["pods"]).await;
+    let mut stream = TcpStream::connect(cluster.server.address().unwrap()).await.unwrap();
+    stream.write_all(b"GET /api/v1/pods?watch=true HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+
+    let mut rest = Vec::new();
+    skip_seconds(90).await;
+    assert!(stream.read_to_end(&mut rest).now_or_never().is_none(), "a healthy master keeps the connection");
+    store.is_stalled.store(true, Relaxed);
+    skip_seconds(90).await;
+    let closed = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut rest)).await;
+    closed.expect("the connection is closed").unwrap();
 }

@@ -228,6 +228,9 @@ impl Store for MemoryStore {
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
+        if self.is_stalled() {
+            return Err(StoreError::Unavailable("the member is stalled".into()));
+        }
         Ok(self.inner.lock().revision)
     }
 
