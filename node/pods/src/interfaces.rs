@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use crate::observed::Sandbox;
+use crate::sandbox_health::SandboxHealth;
 pub use launcher::{Isolation, Launch, Launcher, Pulled, SandboxError, StartError};
 
 /// The parts of the agent that the pod workers depend on.
@@ -38,6 +39,7 @@ pub struct Dependencies {
     pub resources: Arc<dyn Resources>,
     pub network: Arc<dyn Network>,
     pub recorder: Recorder,
+    pub sandboxes: Arc<SandboxHealth>,
     pub allocations: Arc<Allocations>,
     pub terminations: Records,
     pub facts: NodeFacts,

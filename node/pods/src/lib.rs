@@ -16,6 +16,7 @@ mod planted;
 pub mod pleg;
 mod pod;
 pub mod probes;
+pub mod sandbox_health;
 pub mod shutdown;
 #[cfg(test)]
 mod simulation;

@@ -125,11 +125,14 @@ impl Parts {
             resources,
             network,
             recorder: agent.recorder.clone(),
+            sandboxes: Arc::default(),
             allocations: self.allocations.clone(),
             terminations: Records::new(&config.data_dir),
             facts: self.facts.clone(),
             self_fence: agent.contact.clone(),
         });
+        let state = (deps.sandboxes.clone(), config.health.clone());
+        agent.tasks.keep_running("sandboxes-task", state, |(sandboxes, health)| sandboxes.report(health));
         let admitter = admitter(agent, self.capacity, self.node_fields.ephemeral_storage_bytes);
         Pods::new(deps, admitter, agent.tasks.stop.clone())
     }

@@ -58,8 +58,11 @@ impl Worker {
         let created = deps.runtime.run_sandbox(config, isolation.handler);
         let created = if Fault::CancelledSandbox.is_planted() { self.wait(pod, created).await? } else { created.await };
         if let Err(status) = created {
-            return Ok(self.no_sandbox(pod, &describe(&status)));
+            let why = describe(&status);
+            deps.sandboxes.record_failure(pod, &why);
+            return Ok(self.no_sandbox(pod, &why));
         }
+        deps.sandboxes.record_success(pod);
         // A sandbox that dies at once, or gets no address, is not replaced without a delay either.
         self.sandbox_retry.postpone(deps.clock.now());
         Ok(true)

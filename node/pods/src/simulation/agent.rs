@@ -47,6 +47,7 @@ fn dependencies(world: &World, stop: &CancellationToken) -> Dependencies {
         resources: fake.clone(),
         network: fake,
         recorder: Recorder::silent(),
+        sandboxes: Arc::default(),
         allocations: Arc::new(Allocations::new(world.directory.join("pods"), capacity, Default::default())),
         terminations: Records::new(&world.directory),
         facts: NodeFacts {
