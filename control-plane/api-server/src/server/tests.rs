@@ -201,6 +201,7 @@ async fn stalled_master_closes_the_connection_of_a_watch() {
     let store = MemoryStore::default();
     let cluster = Cluster::start_over(store.clone()).await;
     cluster.grant("system:anonymous", &["watch"], "", &["pods"]).await;
+    cluster.server.core.caches.catch_up().await.unwrap();
     let mut stream = TcpStream::connect(cluster.server.address().unwrap()).await.unwrap();
     stream.write_all(b"GET /api/v1/pods?watch=true HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     let mut status = [0; 12];
