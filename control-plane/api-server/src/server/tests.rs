@@ -2,13 +2,17 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api_client::Verb;
 use api_machinery::Status;
 use auth::UserInfo;
 use bytes::Bytes;
+use futures::FutureExt;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::MemoryStore;
 use crate::endpoints::body::RequestBody;
@@ -88,7 +92,7 @@ async fn stalled_master_serves_nothing_from_its_cache() {
     let cluster = Cluster::start_over(store.clone()).await;
     cluster.get("/api/v1/namespaces/default").await;
     for (is_stalled, error) in [(true, Some(503)), (false, None)] {
-        store.is_stalled.store(is_stalled, std::sync::atomic::Ordering::Relaxed);
+        store.is_stalled.store(is_stalled, Relaxed);
         for path in ["/api/v1/namespaces?resourceVersion=0", "/api/v1/namespaces/default?resourceVersion=1"] {
             let response = cluster.ask(Verb::Get, path, JSON, &Value::Null).await;
             assert_eq!(response.err().map(|(code, _)| code), error, "{path}");
@@ -164,4 +168,51 @@ async fn server_starts_and_reports_that_the_address_of_the_service_kubernetes_is
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     until_system_objects_pass(&second, true).await;
+}
+
+/// Lets the time pass at once, in steps that periodic tasks can follow.
+async fn skip_seconds(seconds: u32) {
+    tokio::time::pause();
+    for _ in 0..seconds {
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn master_whose_writes_fail_while_reads_pass_reports_that() {
+    let store = MemoryStore::default();
+    let cluster = Cluster::start_over(store.clone()).await;
+    let core = &cluster.server.core;
+    let map = json!({"metadata": {"name": "a"}});
+    for (fails, is_reported) in [(true, false), (true, true), (false, false)] {
+        skip_seconds(30).await;
+        store.fails_writes.store(fails, Relaxed);
+        let response = cluster.ask(Verb::Post, "/api/v1/namespaces/default/configmaps", JSON, &map).await;
+        assert_eq!(response.is_err(), fails);
+        super::failing_servers::report(core);
+        assert_eq!(core.health.problems().iter().any(|problem| problem.check == "writes"), is_reported);
+    }
+}
+
+/// self-repair.md: "After 30 s it closes its clients' connections".
+#[tokio::test]
+async fn stalled_master_closes_the_connection_of_a_watch() {
+    let store = MemoryStore::default();
+    let cluster = Cluster::start_over(store.clone()).await;
+    cluster.grant("system:anonymous", &["watch"], "", &["pods"]).await;
+    cluster.server.core.caches.catch_up().await.unwrap();
+    let mut stream = TcpStream::connect(cluster.server.address().unwrap()).await.unwrap();
+    stream.write_all(b"GET /api/v1/pods?watch=true HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+
+    let mut rest = Vec::new();
+    skip_seconds(90).await;
+    assert!(stream.read_to_end(&mut rest).now_or_never().is_none(), "a healthy master keeps the connection");
+    store.is_stalled.store(true, Relaxed);
+    skip_seconds(90).await;
+    let closed = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut rest)).await;
+    closed.expect("the connection is closed").unwrap();
 }
