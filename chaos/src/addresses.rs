@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Api, Cluster, NEIGHBOUR_MAC};
 use crate::history::Holders;
 
 /// The name of the test's LoadBalancer Service. It is also the `app` label of the pods that the Service selects.
@@ -44,7 +44,7 @@ impl Observer {
         };
         let mut addresses = vec![cluster.network.api_vip()];
         if !cluster.agents.is_empty() {
-            create_service(cluster).await?;
+            create_service(&mut cluster.api(0)?).await?;
             addresses.push(cluster.network.pool_address());
         }
         let (arp, stop) = (Arp::open(bridge)?, CancellationToken::new());
@@ -58,12 +58,12 @@ impl Observer {
     }
 }
 
-async fn create_service(cluster: &Cluster) -> Result<()> {
+pub async fn create_service(api: &mut Api) -> Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": SERVICE},
         "spec": {"type": "LoadBalancer", "selector": {"app": SERVICE}, "ports": [{"port": 80, "targetPort": 8080}]},
     });
-    let (mut api, path) = (cluster.api(0)?, "/api/v1/namespaces/kube-public/services");
+    let path = "/api/v1/namespaces/kube-public/services";
     let body = service.to_string();
     let (status, said) = api.call(Method::POST, path, &body, SETTLE_LIMIT).await?;
     ensure!(status == 201, "{}", String::from_utf8_lossy(&said));
@@ -129,7 +129,11 @@ impl Arp {
             if packet.starts_with(&ARP_HEADER) && packet[7] == 2 {
                 let address = Ipv4Addr::new(packet[14], packet[15], packet[16], packet[17]);
                 let mac: Vec<_> = packet[8..14].iter().map(|b| format!("{b:02x}")).collect();
-                replies.entry(address).or_default().insert(mac.join(":"));
+                let mac = mac.join(":");
+                // The probe tells whether another cluster does harm.
+                if mac != NEIGHBOUR_MAC {
+                    replies.entry(address).or_default().insert(mac);
+                }
             }
         }
         replies

@@ -16,6 +16,7 @@ mod revision;
 mod search;
 pub mod serving;
 mod state;
+mod status;
 #[cfg(test)]
 mod testing;
 mod volumes;
@@ -153,7 +154,7 @@ const OF_NODES: &[(&str, &str, Check)] = &[
     ),
     (
         "recovery",
-        "60 s after the last fault every pod reaches every pod, Service and name, and a new pod starts; a fault that a machine can see shows in its health, or is repaired, within 10 s",
+        "60 s after the last fault every pod reaches every pod, Service and name, and a new pod starts; a lost quorum, a full disk or a lost link shows in its machine's health within 10 s",
         recovery::check,
     ),
     (
@@ -181,5 +182,5 @@ pub fn all(level: Level, history: &History) -> Vec<Verdict> {
     };
     let run = |(name, promise, check): &(&'static str, &'static str, Check)| check(history).finish(name, promise);
     let verdicts = checkers.iter().map(run);
-    verdicts.chain(addresses::verdict(history)).collect()
+    verdicts.chain(addresses::verdict(history)).chain(status::verdict(history)).collect()
 }

@@ -9,6 +9,7 @@ mod capped;
 mod format;
 mod masters;
 mod member;
+mod neighbour;
 mod network;
 mod restore;
 mod stores;
@@ -29,6 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub use api::Api;
 pub use masters::{API_PORT, leader};
 pub use member::Member;
+pub use neighbour::NEIGHBOUR_MAC;
 pub use network::Network;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ mod on_node;
 mod partial;
 mod schedule;
 mod stalls;
+mod surroundings;
 mod symptoms;
 mod witness;
 
@@ -67,6 +68,11 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::HogMemory, "hog-memory"),
     (Kind::HogPids, "hog-pids"),
     (Kind::WitnessAhead, "witness-ahead"),
+    (Kind::BlockedTunnel, "blocked-tunnel"),
+    (Kind::WrongMtu, "wrong-mtu"),
+    (Kind::SecondInterface, "second-interface"),
+    (Kind::DeadWebhook, "dead-webhook"),
+    (Kind::SecondCluster, "second-cluster"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -172,6 +178,16 @@ pub enum Kind {
     HogPids,
     /// One master misses writes, and then the other master is killed, so that the witness is the only survivor that has those writes.
     WitnessAhead,
+    /// The LAN drops packets with pods' addresses, and those of VXLAN.
+    BlockedTunnel,
+    /// The LAN silently drops large packets between nodes.
+    WrongMtu,
+    /// The nodes get a second interface with the default route, and restart without `--node-ip`.
+    SecondInterface,
+    /// A webhook for pods has lost its Service.
+    DeadWebhook,
+    /// Another cluster on the LAN wants an address that this one announces, and this one's cables are out for a moment.
+    SecondCluster,
 }
 
 impl fmt::Display for Kind {
@@ -195,9 +211,12 @@ impl Kind {
     pub fn all() -> impl Iterator<Item = Self> {
         KINDS.iter().map(|(kind, _)| *kind)
     }
-}
 
-impl Kind {
+    /// Returns whether the fault sets up, observes and reverts a situation of its own. It begins in a recovered cluster, and runs alone.
+    fn is_scenario(self) -> bool {
+        self.is_hog() || self.is_partial() || self.is_stall() || self.is_of_surroundings()
+    }
+
     /// Returns the target that this kind of fault always has, such as a node or the leader. Returns `None` if the target is drawn at random
     /// for each fault.
     fn target(self) -> Option<Target> {
@@ -218,9 +237,9 @@ impl Kind {
             | Self::NodeFullDisk
             | Self::NodeFullInodes
             | Self::NodeClock => Some(Target::Node),
-            Self::Restore => Some(Target::Random),
+            Self::Restore | Self::DeadWebhook | Self::SecondCluster => Some(Target::Random),
             Self::Provision | Self::WitnessAhead => Some(Target::Leader),
-            _ => (self.is_hog() || self.is_partial() || self.is_stall()).then_some(Target::Node),
+            _ => self.is_scenario().then_some(Target::Node),
         }
     }
 }

@@ -283,9 +283,7 @@ pub struct Symptom {
 pub enum Noticed {
     /// The machine's health checks reported the cause of the fault, this long after the fault was injected.
     Shown(Duration),
-    /// The machine repaired the damage after this time, before its health checks reported it.
-    Repaired(Duration),
-    /// The machine neither reported nor repaired the fault. `health` is its last health response.
+    /// The machine did not report the fault. `health` is its last health response.
     Not { health: String },
 }
 
@@ -293,7 +291,6 @@ impl fmt::Display for Noticed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Shown(after) => write!(f, "shown after {:.1} s", after.as_secs_f64()),
-            Self::Repaired(after) => write!(f, "repaired after {:.1} s", after.as_secs_f64()),
             Self::Not { .. } => f.write_str("not noticed"),
         }
     }
@@ -386,6 +383,7 @@ pub struct History {
     pub exhaustions: Vec<Exhaustion>,
     pub partial_failures: Vec<PartialFailure>,
     pub holders: Vec<Holders>,
+    pub probes: Vec<testbed::probe::Sample>,
     /// When the workload had ended and the faults were healed.
     pub ended: Nanos,
 }

@@ -24,6 +24,7 @@ mod operations;
 mod operator;
 mod planted;
 mod power_loss;
+mod probe;
 mod recovery;
 mod report;
 mod rollout;

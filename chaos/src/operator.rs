@@ -2,7 +2,7 @@
 //!
 //! `plan` draws the steps from a seed, and `advice` adds those that a failure recommends. `site` performs each on machines with systemd,
 //! and `observe` then reads their `state`. `rules` checks the step by the states before and after it, and by the `memory` of earlier steps.
-//! Only `site` and `observe` do I/O.
+//! `status` then probes the clusters. Only it, `site` and `observe` do I/O.
 
 mod advice;
 mod memory;
@@ -11,6 +11,7 @@ mod plan;
 mod rules;
 mod site;
 mod state;
+mod status;
 mod step;
 
 use std::path::{Path, PathBuf};
@@ -44,8 +45,11 @@ pub struct OperatorArgs {
     #[arg(long, default_value_t = 0)]
     minutes: u64,
     /// Fail only for a violation of this rule.
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=6))]
     rule: Option<u8>,
+    /// Leave out rule 6, whose probe starts a pod after each step.
+    #[arg(long, conflicts_with = "rule")]
+    no_probe: bool,
     /// How long to wait for a command before interrupting it, and then for the state that it has promised.
     #[arg(long, default_value_t = 75)]
     timeout_seconds: u64,
@@ -87,6 +91,7 @@ fn run_seed(args: &OperatorArgs, seed: u64, programs: &Path) -> Result<()> {
     let machines = steps.iter().map(Step::machines_needed).max().context("--steps must be at least 1")?;
     let site = Site::boot(programs, machines, Duration::from_secs(args.timeout_seconds))?;
     let mut operator = Operator { state: observe::all(&site)?, site, memory: Memory::default(), rule: args.rule };
+    let has_probe = !args.no_probe && args.rule.is_none_or(|only| only == status::RULE);
     for (number, step) in (1..).zip(&steps) {
         let outcome = operator.take(number, step)?;
         ensure!(number > 1 || outcome.exit == Exit::Success, "the first master was not installed");
@@ -94,6 +99,12 @@ fn run_seed(args: &OperatorArgs, seed: u64, programs: &Path) -> Result<()> {
             for advised in advice::steps(step, &outcome.printed, &operator.state) {
                 operator.take(number, &advised)?;
             }
+        }
+        // The probe's writes would be part of what is undone next.
+        if has_probe && !matches!(step.action, Action::Mistake(_)) {
+            let checked = status::check(&operator.site, &operator.state);
+            checked.with_context(|| format!("step {number} ({step}) violates rule {}", status::RULE))?;
+            operator.state = observe::all(&operator.site)?;
         }
     }
     Ok(())

@@ -22,7 +22,10 @@ use crate::kube;
 use crate::load::{self, Pace, Shared};
 use crate::observe::{Observed, watch_leader};
 use crate::report;
-use crate::{addresses, operations, upgrade, volumes};
+use crate::{addresses, operations, probe, upgrade, volumes};
+
+/// The length from which a run has the probe. In a shorter one, nothing could fail for long enough.
+const PROBE_MINUTES: f64 = 2.0;
 
 #[derive(Args, Clone)]
 pub struct RunArgs {
@@ -212,6 +215,11 @@ impl RunArgs {
         }
     }
 
+    fn has_probe(&self) -> bool {
+        let is_needed = self.faults.iter().any(|name| name.parse().is_ok_and(Kind::is_of_surroundings));
+        matches!(self.level, Level::Cluster | Level::Nodes) && (is_needed || self.minutes >= PROBE_MINUTES)
+    }
+
     fn is_upgrade(&self) -> bool {
         self.upgrade_to.is_some() && self.level == Level::Cluster && self.faults == ["mixed"]
     }
@@ -301,6 +309,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         fuse: std::fs::File::open("/dev/fuse").is_ok(),
         nodes: args.level == Level::Nodes,
         witness: args.witness,
+        probe: args.has_probe(),
     };
     let (kinds, left_out) = args.kinds(has)?;
     let either = |one, other| kinds.contains(&one) || kinds.contains(&other);
@@ -344,15 +353,22 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     };
     let observer = watch_leader(&cluster, start, observed.clone())?;
     let addresses = addresses::Observer::start(&cluster).await?;
-    let nemesis = Nemesis { observed: observed.clone(), start };
+    let program = setting.upgrade_to.as_ref().unwrap_or(&setting.program);
+    let prober = args.has_probe().then(|| probe::start(&cluster, program)).transpose()?;
+    let nemesis = Nemesis { observed: observed.clone(), start, prober };
     if args.is_upgrade() {
         upgrade::there_and_back(&nemesis, &mut cluster, length, seed).await?;
+        nemesis.settles(&mut cluster).await?;
         tokio::time::sleep_until(start + length).await;
     } else {
         nemesis.run(&mut cluster, &schedule(seed, length, &kinds), length).await?;
     }
     heal(&mut cluster).await?;
-    let mut history = load.end(&mut cluster, &shared).await?;
+    let probes = match nemesis.prober {
+        Some(prober) => tokio::task::spawn_blocking(|| prober.end()).await??,
+        None => Vec::new(),
+    };
+    let mut history = History { probes, ..load.end(&mut cluster, &shared).await? };
     observer.abort();
     if let Some(addresses) = addresses {
         history.holders = addresses.end().await?;

@@ -8,7 +8,7 @@ use crate::history::{History, Noticed};
 
 /// The time after the last fault within which all pods must reach each other and a new pod must start.
 pub const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
-/// The time within which a fault that a machine can detect must show in its health checks, or be repaired.
+/// The time within which a fault that a machine can detect must show in its health checks.
 pub const HEALTH_LIMIT: Duration = Duration::from_secs(10);
 
 pub fn check(history: &History) -> Findings {
@@ -22,7 +22,7 @@ pub fn check(history: &History) -> Findings {
     for symptom in &history.symptoms {
         findings.looked_at += 1;
         let what = match &symptom.noticed {
-            Noticed::Shown(after) | Noticed::Repaired(after) if *after <= HEALTH_LIMIT => continue,
+            Noticed::Shown(after) if *after <= HEALTH_LIMIT => continue,
             Noticed::Not { health } => format!("its health says {health:?}"),
             late => late.to_string(),
         };
@@ -44,11 +44,9 @@ mod tests {
         let healthy = Noticed::Not { health: "ok".into() };
         for (took, failure, noticed, want) in [
             (60, None, Noticed::Shown(seconds(10)), ""),
-            (1, None, Noticed::Repaired(seconds(1)), ""),
             (61, None, Noticed::Shown(at), "recovered after 61.0 s"),
             (1, Some("no route"), Noticed::Shown(at), "no route"),
             (1, None, Noticed::Shown(seconds(11)), "shown after 11.0 s"),
-            (1, None, Noticed::Repaired(seconds(11)), "repaired after"),
             (1, None, healthy, "link-flap of a0: its health says \"ok\""),
         ] {
             let (took, failure) = (seconds(took), failure.map(str::to_owned));

@@ -6,10 +6,11 @@ use std::path::Path;
 use anyhow::Result;
 use testbed::{Host, sandbox};
 
-/// The last octet of the first host's IP address. The next two constants, `API_VIP` and `POOL_ADDRESS`, are last octets too.
+/// The last octet of the first host's IP address. The next constants are last octets too.
 const FIRST_HOST: u8 = 10;
 const API_VIP: u8 = 5;
 const POOL_ADDRESS: u8 = 6;
+const NEIGHBOUR: u8 = 7;
 
 pub struct Network {
     /// The network's hosts. This field comes first, so that the hosts are removed before their network.
@@ -29,6 +30,11 @@ impl Network {
         let hosts = (FIRST_HOST..).take(hosts).map(|last| lan.host(last));
         let hosts = hosts.collect::<Result<_>>()?;
         Ok(Self { hosts, lan })
+    }
+
+    /// Creates a host for another cluster.
+    pub fn neighbour(&self) -> Result<Host> {
+        self.lan.host(NEIGHBOUR)
     }
 
     pub fn has_links(&self) -> bool {

@@ -10,7 +10,7 @@ use crate::cluster::Api;
 
 const LIMIT: Duration = Duration::from_secs(10);
 /// The label and taint key that keeps the fake nodes and their pods apart from real ones.
-const FAKE: &str = "fake";
+pub const FAKE: &str = "fake";
 
 pub async fn make(api: &mut Api, name: &str) -> Result<()> {
     let resources = json!({"cpu": "64", "memory": "256Gi", "pods": "1000"});

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
+use testbed::probe::Prober;
 use testbed::{PacketLoss, Random, Resource};
 use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, hogs, on_node, partial, stalls, symptoms, witness};
+use super::{Kind, Step, Strike, Target, hogs, on_node, partial, stalls, surroundings, symptoms, witness};
 use crate::cluster::{Cluster, Level, ask};
 use crate::history::{Exhaustion, Recovery};
 use crate::observe::{FaultRecord, Observed};
-use crate::{recovery, volumes};
+use crate::{probe, recovery, volumes};
 
 /// The possible delays that [`Kind::SlowFsync`] adds to each fsync, in milliseconds.
 const DELAYS_MS: [u64; 3] = [50, 200, 1000];
@@ -47,15 +48,21 @@ pub struct Needs {
     /// Whether nodes with real containers are required.
     pub nodes: bool,
     pub witness: bool,
+    pub probe: bool,
 }
 
 impl Kind {
     /// Returns the reason why this fault cannot be injected on this machine, if there is one.
     pub fn missing(self, has: Needs) -> Option<&'static str> {
         let (there, what) = match self {
-            Self::Isolate | Self::CutOff | Self::OneWay | Self::Bridge | Self::Flap | Self::Loss => {
-                (has.links, "needs network namespaces (root)")
-            }
+            _ if self.is_of_surroundings() && !has.probe => (false, "needs the probe (masters, and two minutes)"),
+            Self::Isolate
+            | Self::CutOff
+            | Self::OneWay
+            | Self::Bridge
+            | Self::Flap
+            | Self::Loss
+            | Self::SecondCluster => (has.links, "needs network namespaces (root)"),
             Self::WitnessAhead => (has.witness, "needs a witness (--witness)"),
             Self::Delay => (has.delay, "needs network namespaces and TUN devices (root)"),
             Self::SlowFsync => {
@@ -82,24 +89,29 @@ impl Kind {
 pub struct Nemesis {
     pub observed: Rc<RefCell<Observed>>,
     pub start: Instant,
+    pub prober: Option<Prober>,
 }
 
 impl Nemesis {
     /// Runs the schedule, and returns after `length`. A step that overruns delays the later steps, and steps that would then end after
-    /// `length` are skipped. The run ends early if a cluster with nodes does not recover.
+    /// `length` are skipped. The run ends early if the cluster does not recover.
     pub async fn run(&self, cluster: &mut Cluster, steps: &[Step], length: Duration) -> Result<()> {
         let (mut late, mut unchecked) = (Duration::ZERO, 0);
         for step in steps {
             let planned = self.start + step.at + late;
             // A restore undoes all that is under way, which no node could be blamed for. The node of a hog has to join.
             let mut kinds = step.strikes.iter().map(|one| one.kind);
-            let needs_calm =
-                kinds.any(|kind| kind == Kind::Restore || kind.is_hog() || kind.is_partial() || kind.is_stall());
+            let needs_calm = kinds.any(|kind| kind == Kind::Restore || kind.is_scenario());
             if unchecked == STEPS_BETWEEN_RECOVERIES || needs_calm && unchecked > 0 {
                 unchecked = 0;
                 if !self.recovers(cluster).await? {
                     return Ok(());
                 }
+            }
+            let is_long = step.strikes[0].kind.is_of_surroundings();
+            // A status that is still red would hide what it misses.
+            if is_long && Instant::now() < self.start + length && !self.settles(cluster).await? {
+                return Ok(());
             }
             let begin = planned.max(Instant::now());
             let until = begin + step.lasts;
@@ -109,10 +121,16 @@ impl Nemesis {
             sleep_until(begin).await;
             let text = self.step(cluster, step, until).await?;
             self.note(begin - self.start, text);
-            late += Instant::now().saturating_duration_since(planned + step.lasts);
             unchecked += 1;
+            if is_long {
+                unchecked = 0;
+                if !self.recovers(cluster).await? || !self.settles(cluster).await? {
+                    return Ok(());
+                }
+            }
+            late += Instant::now().saturating_duration_since(planned + step.lasts);
         }
-        if unchecked == 0 || self.recovers(cluster).await? {
+        if (unchecked == 0 || self.recovers(cluster).await?) && self.settles(cluster).await? {
             sleep_until(self.start + length).await;
         }
         Ok(())
@@ -129,6 +147,14 @@ impl Nemesis {
         let recovered = recovery.failure.is_none();
         self.record(recovery);
         Ok(recovered)
+    }
+
+    /// Returns whether the probe passes and status is green in time. Without a probe, it always returns true.
+    pub async fn settles(&self, cluster: &mut Cluster) -> Result<bool> {
+        match &self.prober {
+            Some(prober) => probe::settles(cluster, prober).await,
+            None => Ok(true),
+        }
     }
 
     fn record(&self, recovery: Recovery) {
@@ -151,13 +177,13 @@ impl Nemesis {
             let targets = self.targets(cluster, strike);
             texts.push(format!("{} {} {targets:?}", strike.kind, strike.target));
             let expected = match cluster.level() {
-                Level::Nodes => symptoms::expect(cluster, strike.kind, &targets).await?,
+                Level::Nodes => symptoms::expect(cluster, strike.kind, &targets),
                 _ => None,
             };
             let struck = self.strike(cluster, strike, &targets, until, &mut drops);
             struck.await.with_context(|| texts.join(", "))?;
             if let Some(expected) = expected {
-                let seen = expected.observe(cluster, self.start.elapsed()).await?;
+                let seen = expected.observe(cluster, self.start.elapsed()).await;
                 texts.extend(seen.iter().map(|one| format!("{}: {}", one.machine, one.noticed)));
                 self.observed.borrow_mut().symptoms.extend(seen);
             }
@@ -254,6 +280,9 @@ impl Nemesis {
                 Ok(())
             }
             kind if kind.is_partial() => self.fail_partly(cluster, kind).await,
+            kind if kind.is_of_surroundings() => {
+                surroundings::strike(cluster, kind, self.prober.as_ref().context("no probe")?).await
+            }
             of_a_node => on_node::strike(cluster, of_a_node, targets[0], random).await,
         }
     }

@@ -13,8 +13,8 @@ use crate::cluster::Cluster;
 use crate::volumes;
 
 /// The process name of containerd.
-pub const CONTAINERD: &str = "containerd";
-pub const DNS: &str = "xebec-dns";
+const CONTAINERD: &str = "containerd";
+const DNS: &str = "xebec-dns";
 
 pub async fn strike(cluster: &mut Cluster, kind: Kind, node: usize, mut random: Random) -> Result<()> {
     let host = cluster.agent_host(node);
@@ -71,19 +71,14 @@ async fn flap(cluster: &Cluster, host: usize, times: u64) -> Result<()> {
 }
 
 /// The node's processes of this name.
-pub fn named(cluster: &Cluster, node: usize, name: &str) -> Vec<ProcessId> {
+fn named(cluster: &Cluster, node: usize, name: &str) -> Vec<ProcessId> {
     let all = cluster.node_processes(node).into_iter();
     all.filter(|process| process.is_named(name)).collect()
 }
 
-pub fn bridges(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
+fn bridges(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
     let listed = cluster.network.hosts[host].ip("-brief link show type bridge")?;
-    Ok(first_words(&listed))
-}
-
-pub fn first_words(lines: &str) -> Vec<String> {
-    let words = lines.lines().filter_map(|line| line.split(' ').next());
-    words.map(str::to_owned).collect()
+    Ok(listed.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect())
 }
 
 /// Runs a shell script on the host, and returns its output.

@@ -123,7 +123,7 @@ async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
     .await
 }
 
-async fn remove_pod(cluster: &Cluster) -> Result<()> {
+pub async fn remove_pod(cluster: &Cluster) -> Result<()> {
     asked(cluster, async |api: &mut Api| {
         api.ok(Method::DELETE, PODS, "", CALL_LIMIT).await?;
         let left: Json = serde_json::from_slice(&api.get(PODS, CALL_LIMIT).await?)?;
@@ -133,7 +133,8 @@ async fn remove_pod(cluster: &Cluster) -> Result<()> {
     .await
 }
 
-async fn replace_pod(cluster: &Cluster, node: usize) -> Result<()> {
+/// Gives the load balancer a new pod on `node` as its only one.
+pub async fn replace_pod(cluster: &Cluster, node: usize) -> Result<()> {
     remove_pod(cluster).await?;
     let mut pod = recovery::pod(addresses::SERVICE);
     pod["metadata"]["name"] = json!(addresses::SERVICE);

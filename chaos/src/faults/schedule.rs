@@ -33,7 +33,8 @@ const SECOND_PERCENT: u64 = 20;
 
 const TARGETS: [Target; 4] = [Target::Leader, Target::Follower, Target::Random, Target::Majority];
 
-/// Derives a schedule from the seed. Every kind of fault occurs once, in random order, before any kind repeats.
+/// Derives a schedule from the seed. Every kind of fault occurs once, in random order, before any kind repeats. Faults of the
+/// surroundings do not repeat among others, because they would take most of the time.
 pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     let mut random = Random::new(seed);
     let mut steps = Vec::new();
@@ -42,6 +43,9 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     while !kinds.is_empty() {
         if round.is_empty() {
             round = kinds.to_vec();
+            if !steps.is_empty() && !kinds.iter().all(|kind| kind.is_of_surroundings()) {
+                round.retain(|kind| !kind.is_of_surroundings());
+            }
             random.shuffle(&mut round);
         }
         let first = round.pop().expect("filled above");
@@ -69,9 +73,7 @@ fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::Members | Kind::RollingRestart | Kind::All | Kind::Provision | Kind::Restore | Kind::WitnessAhead
-    ) || kind.is_hog()
-        || kind.is_partial()
-        || kind.is_stall()
+    ) || kind.is_scenario()
 }
 
 fn strike(kind: Kind, random: &mut Random) -> Strike {
@@ -97,5 +99,12 @@ mod tests {
             assert!(step.at + step.lasts < next.at);
         }
         assert!(schedule(7, length, &[]).is_empty());
+    }
+
+    #[test]
+    fn fault_of_the_surroundings_occurs_once_and_alone_among_others() {
+        let mut steps = schedule(7, Duration::from_secs(600), &[Kind::Kill, Kind::DeadWebhook]);
+        steps.retain(|step| step.strikes.iter().any(|strike| strike.kind == Kind::DeadWebhook));
+        assert_eq!(Vec::from_iter(steps.iter().map(|step| step.strikes.len())), [1]);
     }
 }

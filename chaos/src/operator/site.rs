@@ -14,6 +14,7 @@ use testbed::{FreshMachine, Network, example_images, kubectls, output, repositor
 use super::state::{CredentialId, Exit, Outcome};
 use super::step::{Action, Credential, Flags, Role, Step, Token, name};
 
+pub const KUBECONFIG: &str = "/var/lib/xebec/server/admin.kubeconfig";
 const PRE_SHARED_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// The exit status of `timeout` when it has interrupted its command.
 const TIMED_OUT: i32 = 124;
@@ -47,7 +48,7 @@ impl Site {
     /// Returns a master's current admin kubeconfig.
     pub fn admin(&self, machine: usize) -> Result<Kubeconfig> {
         let machine = &self.machines[machine];
-        let config = Kubeconfig::read(&machine.path("/var/lib/xebec/server/admin.kubeconfig"))?;
+        let config = Kubeconfig::read(&machine.path(KUBECONFIG))?;
         Ok(Kubeconfig { host: machine.host.address.to_string(), ..config })
     }
 

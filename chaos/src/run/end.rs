@@ -173,5 +173,8 @@ pub fn save(history: &History, file: &Path) -> Result<()> {
     for holders in &history.holders {
         line(json!({ "holders": holders }))?;
     }
+    for probe in &history.probes {
+        line(json!({ "probe": probe }))?;
+    }
     Ok(out.flush()?)
 }

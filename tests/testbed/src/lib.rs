@@ -10,6 +10,7 @@
 //! | one master in the test's own network | [`Cluster`] |
 //! | members of the store or of etcd, with etcdctl | [`StoreProcess`], [`StoreCluster`] |
 //! | servers whose disk and CPU time a benchmark measures | [`Loopback`] |
+//! | a check of `xebec status` against what a user sees | [`probe`] |
 //! | one fault, for a cluster that is put together elsewhere | [`Host::set_losses`], [`Delays`], [`Disk`], [`Preload`], [`MemoryCap`], [`HungMount`] |
 
 mod background;
@@ -29,6 +30,7 @@ mod loopback;
 mod machine;
 mod network;
 mod plan;
+pub mod probe;
 mod process;
 pub mod processes;
 mod random;

@@ -127,7 +127,7 @@ fn operational_procedures_in_the_manual_change_only_what_the_manual_says_they_ch
 
 /// Runs the first steps of a seed of `chaos operator`. Its rules allow a command to fail, so this names the steps that must succeed.
 fn operator(seed: &str, steps: &str, successes: &[&str]) -> Result<()> {
-    let flags = ["operator", "--timeout-seconds=240", "--seed", seed, "--steps", steps];
+    let flags = ["operator", "--no-probe", "--timeout-seconds=240", "--seed", seed, "--steps", steps];
     let printed = output(Command::new(built("chaos")?).args(flags))?;
     successes.iter().try_for_each(|step| contains(&printed, &format!("{step}: Success")))
 }

@@ -2,7 +2,7 @@
 //! steps and faults. Needs root.
 //!
 //! Each step declares which parts of the cluster it is expected to interrupt. Any other disruption that a client, a pod, a node or a log
-//! shows fails the run.
+//! shows fails the run. So does an `xebec status` that disagrees with the testbed's probe.
 
 mod clients;
 mod findings;
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tests::eventually;
+use tests::probe::{Prober, violations};
 
 use clients::Clients;
 use findings::Incident;
@@ -52,6 +53,7 @@ impl Settings {
 }
 
 struct Reference {
+    prober: Prober,
     clients: Clients,
     programs: Programs,
     site: Site,
@@ -76,6 +78,7 @@ pub fn run(settings: &Settings) -> Result<()> {
     if let Err(error) = steps.try_for_each(|step| reference.take(step)) {
         reference.findings.push(format!("{error:#}"));
     }
+    reference.findings.extend(violations(&reference.prober.end()?));
     let findings = &reference.findings;
     ensure!(findings.is_empty(), "{}", findings.join("\n"));
     Ok(())
@@ -91,7 +94,8 @@ impl Reference {
         clients.wait_until_served()?;
         // A client may have come before its Service's address.
         clients.take_incidents();
-        Ok(Self { state: State::settled(&site.kubectl)?, findings: Vec::new(), clients, programs, site })
+        let prober = Prober::start(site.probe(&settings.build)?);
+        Ok(Self { state: State::settled(&site.kubectl)?, findings: Vec::new(), prober, clients, programs, site })
     }
 
     /// Runs one step of the test, and waits for the cluster to recover from it. Returns an error only if the step's action fails or the
@@ -99,6 +103,7 @@ impl Reference {
     fn take(&mut self, step: &Step) -> Result<()> {
         let start = Instant::now();
         println!("==> {}", step.name);
+        self.prober.set_healed(false);
         let recovered = (step.action)(&mut self.site).and_then(|()| self.recover());
         let mut incidents = self.clients.take_incidents();
         incidents.extend(self.site.logged_errors()?);
@@ -123,9 +128,11 @@ impl Reference {
         let settled = || eventually("all pods are ready", TIMEOUT, || State::settled(&site.kubectl));
         site.wait_until_healthy()?;
         settled()?;
+        self.prober.set_healed(true);
         self.clients.wait_until_served()?;
         self.programs.work(site)?;
         self.clients.wait_until_served()?;
+        eventually("the probe has a verdict", TIMEOUT, || self.prober.verdict().context("it needs more samples"))?;
         settled()
     }
 }

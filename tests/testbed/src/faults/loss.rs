@@ -28,7 +28,6 @@ impl Host {
 
 fn ruleset(losses: &[PacketLoss]) -> String {
     let mut text = "table ip testbed\ndelete table ip testbed\n".to_owned();
-    // No empty table stays: after a flush of its rules, chaos expects a node to restore every table that was there.
     if losses.is_empty() {
         return text;
     }

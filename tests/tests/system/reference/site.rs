@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use tests::probe::{Nodes, Probe};
 use tests::{FreshMachine, Kubectl, Network, binary, cache, eventually, example_images, kubectls, output, ready_nodes};
 
 use super::findings::{Incident, errors};
@@ -117,6 +119,16 @@ impl Site {
     /// Runs the installed `xebec` on the first master.
     pub fn xebec(&self, arguments: &str) -> Result<String> {
         self.machines[MASTERS[0]].run(&format!("xebec {arguments}"))
+    }
+
+    /// Returns a probe that runs `program` outside the machines, because each of them loses power in turn.
+    pub fn probe(&self, program: &Path) -> Result<Probe> {
+        let kubeconfig = self.kubectl.kubeconfig();
+        let mut status = Command::new(program);
+        status.args(["status", "--output=json", "--kubeconfig"]).arg(kubeconfig);
+        // It leaves out the full node, which takes minutes to start its pods after a boot.
+        let tolerations = MASTERS.map(|name| json!({"key": "dedicated", "value": name})).into();
+        Probe::new(kubeconfig, status, Nodes::Real { tolerations })
     }
 
     pub fn power_cycle(&mut self, name: &str) -> Result<()> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ::tests::Kubectl;
+use ::tests::{Kubectl, probe};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
@@ -26,11 +26,13 @@ struct Pod {
 
 impl State {
     /// Returns the current state of the cluster's nodes and pods. Fails unless every node and pod is ready, and every workload has its
-    /// pods.
+    /// pods. It leaves out the probe, which is always rolling out.
     pub fn settled(kubectl: &Kubectl) -> Result<Self> {
         let list = |path: &str| -> Result<Value> {
             let text = kubectl.run(&format!("get --request-timeout=20s --raw {path}"))?;
-            Ok(serde_json::from_str::<Value>(&text)?["items"].take())
+            let mut all: Vec<Value> = serde_json::from_value(serde_json::from_str::<Value>(&text)?["items"].take())?;
+            all.retain(|object| object["metadata"]["namespace"] != probe::NAMESPACE);
+            Ok(all.into())
         };
         for kind in ["deployments", "statefulsets", "daemonsets"] {
             items(&list(&format!("/apis/apps/v1/{kind}"))?).try_for_each(has_its_pods)?;
