@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use health::Check;
 use toml::Table;
 
 use super::config::{CRI_PLUGIN, MachineFacts, Plugins, table_at};
