@@ -86,6 +86,10 @@ pub fn find(resource: &str, object: &Value) -> Option<(&'static Component, Strin
         }
         _ => return None,
     };
+    Some((component, kind_and_name(object)))
+}
+
+pub(crate) fn kind_and_name(object: &Value) -> String {
     let name = format!("{}/{}", object.namespace(), object.name());
-    Some((component, format!("{} {}", object.kind(), name.trim_start_matches('/'))))
+    format!("{} {}", object.kind(), name.trim_start_matches('/'))
 }

@@ -9,6 +9,7 @@
 mod components;
 mod convert;
 mod credentials;
+mod dependents;
 mod encryption;
 mod kine;
 pub mod migrate;

@@ -72,6 +72,15 @@ impl Report<'_> {
         lines.collect()
     }
 
+    fn changes(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (change, objects) in &self.survey.changes {
+            lines.push(format!("{change}:"));
+            lines.extend(objects.iter().map(|object| format!("  {object}")));
+        }
+        lines
+    }
+
     fn warnings(&self) -> Vec<String> {
         let mut lines = self.components(false);
         for (flag, value) in &self.survey.sources.flags {
@@ -115,6 +124,7 @@ impl Display for Report<'_> {
             ("Left out, and not needed", counted(&survey.left_out)),
             ("Xebec cannot serve", counted(&survey.unsupported)),
             ("Xebec replaces", self.components(true)),
+            ("Objects that move unchanged, and that you must change", self.changes()),
             ("Warnings", self.warnings()),
             (
                 "Settings that `xebec migrate` translates on each machine, with its registries and manifests",

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::components::{self, Component};
 use crate::settings::Sources;
-use crate::{Credentials, SettingsError};
+use crate::{Credentials, SettingsError, dependents};
 
 pub(crate) type Counts = BTreeMap<String, u64>;
 
@@ -48,6 +48,8 @@ pub struct Survey {
     pub(crate) no_longer_encrypted: BTreeSet<String>,
     /// The add-ons that were found in the cluster that is imported, each with the objects by which it was recognized.
     pub(crate) components: BTreeMap<&'static Component, BTreeSet<String>>,
+    /// The changes that the operator must make, each with the objects that need it.
+    pub(crate) changes: BTreeMap<&'static str, BTreeSet<String>>,
     pub(crate) sources: Sources,
     has_kube_system: bool,
     has_default_class: bool,
@@ -64,6 +66,9 @@ impl Survey {
         self.sources.note(resource, object);
         if let Some((component, place)) = components::find(resource, object) {
             self.components.entry(component).or_default().insert(place);
+        }
+        for change in dependents::changes(resource, object) {
+            self.changes.entry(change).or_default().insert(components::kind_and_name(object));
         }
         match (resource, object.namespace(), object.name()) {
             ("namespaces", _, "kube-system") => self.has_kube_system = true,

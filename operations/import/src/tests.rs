@@ -2,11 +2,11 @@
 //! such values.
 
 use api_machinery::ObjectExt;
-use cluster_settings::Values;
+use cluster_settings::{ClusterSettings, Values};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::{Converter, EncryptionConfig};
+use crate::{Converter, Credentials, EncryptionConfig, Report};
 
 fn converter() -> Converter {
     Converter::new("/registry", EncryptionConfig::default())
@@ -113,4 +113,20 @@ fn import_keeps_a_field_of_a_newer_kubernetes_version_but_does_not_add_it_where_
     let stored = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "a"}, "status": {}});
     let new = convert(&mut converter(), "csinodes/a", stored.to_string()).unwrap();
     assert_eq!(new.get("status"), Some(&json!({})));
+}
+
+#[test]
+fn import_names_every_object_that_depends_on_k3s_and_edits_none() {
+    let mut converter = converter();
+    for name in 'a'..='z' {
+        let plan = json!({"apiVersion": "upgrade.cattle.io/v1", "kind": "Plan",
+            "metadata": {"namespace": "n", "name": name}, "spec": {"upgrade": {"image": "rancher/k3s-upgrade"}}});
+        let imported = convert(&mut converter, &format!("upgrade.cattle.io/plans/n/{name}"), plan.to_string());
+        assert_eq!(imported, Some(plan));
+    }
+    let survey = converter.finish().1;
+    let settings = ClusterSettings::new(&Values::new(), false).unwrap();
+    let report = Report { survey: &survey, credentials: &Credentials::default(), settings: &settings }.to_string();
+    assert_eq!(report.matches("Plan n/").count(), 26, "{report}");
+    assert!(report.contains("Delete the Plans"), "{report}");
 }
