@@ -179,6 +179,7 @@ impl Agent {
         agent.runtime.spawn_tasks(tracker, stop);
         node_runtime::log_rotation::start(&agent.tasks, &agent.runtime.cri, &agent.config.kubelet);
         agent.tasks.keep_running("sysctls-task", (), |()| kernel_settings::keep_running());
+        api::serve_on_loopback(&agent.config, &agent.servers, &agent.tasks);
         network::start(&agent, host_ports_now);
         agent.start_node();
         let servers_path = joined.as_ref().map(|(enrolled, _)| enrolled.servers_file());

@@ -19,6 +19,9 @@ pub struct NodeArgs {
     /// Interface towards other nodes; its addresses are the machine's default ones [default: that of the node's address].
     #[arg(long, value_name = "NAME")]
     pub network_interface: Option<String>,
+    /// Port at which the node offers the API on 127.0.0.1, also before the pod network exists; 0 disables it.
+    #[arg(long, value_name = "PORT", default_value_t = 6444)]
+    pub lb_server_port: u16,
     /// HTTP port for container metrics only, like cAdvisor's 4194; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub cadvisor_port: u16,
@@ -84,6 +87,7 @@ impl NodeArgs {
             let object = api_machinery::ProtobufObject::encode(schema, &serde_json::to_vec(pod)?)?;
             Ok(object.message().to_vec())
         };
+        config.lb_server_port = self.lb_server_port;
         config.cadvisor_port = self.cadvisor_port;
         config.proxy_healthz_port = self.proxy_healthz_port;
         config.proxy_mode = self.proxy_mode.into();

@@ -4,6 +4,7 @@
 //! holds the list of servers, and reopens a dead connection at the next server.
 
 mod connector;
+mod loopback;
 mod pool;
 mod servers;
 
@@ -22,6 +23,7 @@ use connector::{Connector, HEAD_START};
 use pool::Pool;
 use servers::Server;
 
+pub use loopback::serve_on_loopback;
 pub use servers::Servers;
 
 /// How long any request waits for the head of its response: longer than an admission webhook may take.

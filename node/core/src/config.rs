@@ -150,6 +150,8 @@ pub struct AgentConfig {
     pub kubelet_port: u16,
     /// The port of the loopback health listener. 0 turns it off.
     pub healthz_port: u16,
+    /// The loopback port at which the node offers the API. 0 turns it off.
+    pub lb_server_port: u16,
     /// The port of the plain HTTP listener for unauthenticated reads. 0 turns it off.
     pub read_only_port: u16,
     /// The port of the plain HTTP listener for container metrics. 0 turns it off.
@@ -238,6 +240,7 @@ impl AgentConfig {
             container_runtime_endpoint: None,
             kubelet_port: DEFAULT_KUBELET_PORT,
             healthz_port: DEFAULT_HEALTHZ_PORT,
+            lb_server_port: 0,
             read_only_port: 0,
             cadvisor_port: 0,
             proxy_healthz_port: DEFAULT_PROXY_HEALTHZ_PORT,

@@ -39,6 +39,7 @@ fn k3s_command_lines_are_translated_to_xebec_flags() {
         ("agent -node-name=a -kubelet-arg node-ip=192.0.2.1 --kubelet-arg=--hostname_override=b", "--node-name=a --node-ip=192.0.2.1 --node-name=b", 0),
         ("server --kube-apiserver-arg=--audit_log_maxage=3", "--audit-log-maxage=3", 0),
         ("agent --kubelet-arg --v=2 --node-name --self-fence", "--kubelet-arg=--v=2 --node-name --self-fence", 0),
+        ("K3S_LB_SERVER_PORT=7445 agent", "--lb-server-port=7445", 0),
         ("K3S_NODE_NAME=Pi-1 agent", "--node-name=pi-1", 0),
         ("server --node-name Pi-1 --disable-agent", "--node-name=Pi-1 --disable-agent", 0),
         ("server --server= --flannel-iface= --etcd-s3-folder=a --etcd-s3-folder=", "--etcd-s3-folder=a --etcd-s3-folder=", 2),

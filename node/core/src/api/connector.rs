@@ -124,7 +124,7 @@ async fn replacement<T, F: Future<Output = io::Result<T>>>(
 
 /// Connects to the API servers with staggered starts, and returns the first connection that succeeds. If all fail, the error names every
 /// server with its own cause.
-async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
+pub(super) async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
     servers: Vec<Server>,
     open: impl Fn(Server) -> F,
 ) -> io::Result<(Server, T)> {

@@ -44,6 +44,7 @@ pub struct Servers {
     list: Arc<RwLock<Vec<Server>>>,
     current: Arc<AtomicUsize>,
     changes: watch::Sender<()>,
+    switches: watch::Sender<()>,
     open: Arc<Mutex<OpenConnections>>,
 }
 
@@ -77,6 +78,7 @@ impl Servers {
             list: Arc::new(RwLock::new(list)),
             current: Arc::default(),
             changes: watch::Sender::new(()),
+            switches: watch::Sender::new(()),
             open: Arc::default(),
         }
     }
@@ -105,6 +107,16 @@ impl Servers {
     /// Returns a receiver that is notified when the list of API servers changes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Returns a receiver that is notified when the agent has connected to another server than before.
+    pub(super) fn switches(&self) -> watch::Receiver<()> {
+        self.switches.subscribe()
+    }
+
+    /// Returns a separate list of the configured servers, which does not follow the cluster.
+    pub(super) fn only_configured(&self) -> Self {
+        Servers::of(Vec::clone(&self.configured))
     }
 
     /// Returns the URLs of the known API servers.
@@ -138,6 +150,7 @@ impl Servers {
         }
         if open.server.as_ref() != Some(&server) {
             open.close();
+            self.switches.send_replace(());
         }
         open.server = Some(server);
     }

@@ -92,7 +92,8 @@ pub const FLAGS: &[Row] = &[
     ("flannel-external-ip", Needless("nodes use each other's --node-external-ip where they need it")),
     ("egress-selector-mode", Needless("a master uses the nodes' tunnels where it has no route")),
     ("servicelb-namespace", Needless("LoadBalancer Services need no pods")),
-    ("lb-server-port K3S_LB_SERVER_PORT disable-apiserver-lb", Needless("agents fail over between masters without a local port")),
+    ("lb-server-port K3S_LB_SERVER_PORT", Same),
+    ("disable-apiserver-lb", Needless("agents always fail over between masters; --lb-server-port 0 closes the port on loopback")),
     ("vpn-auth K3S_VPN_AUTH vpn-auth-file K3S_VPN_AUTH_FILE", Refused("start the VPN yourself and set --network-interface, or use --network-backend wireguard")),
 
     ("datastore-* K3S_DATASTORE_ENDPOINT kine-tls", Refused("the datastore is embedded; remove it, and move data from etcd or SQLite with `xebec import`")),

@@ -126,6 +126,9 @@ fn agent_that_starts_while_its_master_is_down_waits_and_then_registers_its_node(
     cluster.master.spawn()?;
     cluster.node_is(&agent)?;
     is_healthy(&agent)?;
+    let ca = cluster.master.data_dir().join("server/tls/ca.crt");
+    let code = Curl::on(&agent.host, "https://127.0.0.1:6444/api/v1/nodes").trusting(&ca).code()?;
+    ensure!(matches!(code, 401 | 403), "the API on loopback answered an anonymous client with {code}");
 
     let capacity = r#"{"status":{"capacity":{"example.com/a":"4"}}}"#;
     let patch = format!("patch node {NAME} --subresource=status --type=merge -p {capacity}");

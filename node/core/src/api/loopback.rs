@@ -1,0 +1,127 @@
+//! Offers the API on a loopback port, for programs that need it before Services work, such as a CNI provider.
+//!
+//! Connections are forwarded unchanged, so clients verify the master and authenticate themselves. They follow the agent's choice of a
+//! server and never affect it, because an accepted TCP connection does not show that a server works.
+//!
+//! Upstream: k3s' `pkg/agent/loadbalancer`.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use net_util::{connect, relay};
+use node_io::connections::{self, ListenError};
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
+
+use super::connector::first_to_connect;
+use super::servers::{Server, Servers};
+use crate::config::AgentConfig;
+use crate::tasks::Tasks;
+
+/// Starts to forward the connections at `--lb-server-port` to one of `servers`, or on a master to its own API.
+pub fn serve_on_loopback(config: &AgentConfig, servers: &Servers, tasks: &Tasks) {
+    let port = config.lb_server_port;
+    if port == 0 || is_api_port(servers, config.node_ip, port) {
+        return;
+    }
+    let is_master = config.settings.is_some();
+    let servers = if is_master { servers.only_configured() } else { servers.clone() };
+    let fix = "stop the program that uses the port, or set --lb-server-port to another port or to 0";
+    let check = config.health.check("api-on-loopback", fix);
+    let stop = tasks.stop.clone();
+    tasks.tracker.spawn(check.supervise(tasks.stop.clone(), move || serve(port, servers.clone(), stop.clone())));
+}
+
+/// Returns whether the agent itself reaches the API at this port of its own machine. A listener there would keep that server from
+/// starting, and could forward to itself.
+fn is_api_port(servers: &Servers, node_ip: IpAddr, port: u16) -> bool {
+    let is_local =
+        |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip == node_ip);
+    servers.in_failover_order().iter().any(|server| server.port == port && is_local(&server.host))
+}
+
+async fn serve(port: u16, servers: Servers, stop: CancellationToken) -> Result<(), ListenError> {
+    let listener = connections::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
+    let serve_one = move |client: TcpStream| {
+        let forwarded = forward(client, servers.clone());
+        async move {
+            if let Err(error) = forwarded.await {
+                tracing::debug!(%error, "failed to forward a connection from loopback to the API");
+            }
+        }
+    };
+    connections::accept(listener, stop, serve_one).await;
+    Ok(())
+}
+
+/// Relays one connection until it ends, or until the agent switches to another server. A frozen master would never close it.
+async fn forward(client: TcpStream, servers: Servers) -> io::Result<()> {
+    let mut switches = servers.switches();
+    let (server, upstream) = first_to_connect(servers.in_failover_order(), open).await?;
+    client.set_nodelay(true)?;
+    upstream.set_nodelay(true)?;
+    let abandoned = async {
+        while switches.changed().await.is_ok() {
+            if servers.current_url() != server.url() {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        () = relay::join(client, upstream) => {}
+        () = abandoned => {}
+    }
+    Ok(())
+}
+
+async fn open(server: Server) -> io::Result<TcpStream> {
+    connect::tcp(&server.host, server.port).await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_on_loopback_skips_a_dead_master_and_ends_when_the_agent_leaves_its_master() -> io::Result<()> {
+        let dead = TcpSocket::new_v4()?;
+        dead.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+        let live = TcpListener::bind("127.0.0.1:0").await?;
+        let urls = [dead.local_addr()?, live.local_addr()?].map(|address| format!("https://{address}"));
+        let servers = Servers::parse(&urls).unwrap();
+        let known = servers.in_failover_order();
+        let local = TcpListener::bind("127.0.0.1:0").await?;
+        let mut client = TcpStream::connect(local.local_addr()?).await?;
+        tokio::spawn(forward(local.accept().await?.0, servers.clone()));
+        let (mut master, _) = live.accept().await?;
+        client.write_u8(1).await?;
+        assert_eq!(master.read_u8().await?, 1);
+        assert_eq!(servers.current_url(), urls[0]);
+
+        servers.switch_to(known[1].clone());
+        master.write_u8(2).await?;
+        assert_eq!(client.read_u8().await?, 2);
+
+        servers.switch_to(known[0].clone());
+        assert_eq!(client.read_u8().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        Ok(())
+    }
+
+    #[test]
+    fn loopback_port_is_left_to_an_api_server_on_the_same_machine() {
+        for (address, expected) in [
+            ("127.0.0.1:6444", true),
+            ("[::1]:6444", true),
+            ("localhost:6444", true),
+            ("192.0.2.1:6444", true),
+            ("192.0.2.2:6444", false),
+            ("127.0.0.1:6443", false),
+        ] {
+            let servers = Servers::parse(&[format!("https://{address}")]).unwrap();
+            assert_eq!(is_api_port(&servers, IpAddr::from([192, 0, 2, 1]), 6444), expected, "{address}");
+        }
+    }
+}
