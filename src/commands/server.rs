@@ -380,7 +380,20 @@ async fn etcd_front(
     if args.store_client_port != 0 {
         serve_store(args, resolved, front.clone(), tls, lifetime).await?;
     }
+    if let Some(port) = args.metrics.etcd_port() {
+        let address = SocketAddr::new(resolved.own_address, port);
+        let front = front.clone();
+        let serve = move || serve_store_metrics(front.clone(), address);
+        let fix = "stop the program that uses the port, or remove --etcd-expose-metrics";
+        lifetime.tasks.spawn(resolved.health.check("etcd-metrics", fix).supervise(lifetime.shutdown.clone(), serve));
+    }
     Ok(front)
+}
+
+async fn serve_store_metrics(front: Front, address: SocketAddr) -> Result<()> {
+    let listener = tokio::net::TcpListener::bind(address).await;
+    let listener = listener.with_context(|| format!("cannot listen on {address} for the datastore's metrics"))?;
+    Ok(front.serve_metrics(listener, None).await?)
 }
 
 fn watch_masters(

@@ -80,6 +80,7 @@ pub(super) fn control_plane_config(
         own_ports: vec![
             args.store_peer_port,
             args.store_client_port,
+            args.metrics.etcd_port().unwrap_or(0),
             args.agent.proxy_healthz_port,
             args.agent.cadvisor_port,
             args.agent.kubelet.read_only_port,

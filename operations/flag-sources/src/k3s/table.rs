@@ -102,7 +102,8 @@ pub const FLAGS: &[Row] = &[
     ("cluster-reset etcd-disable-snapshots etcd-snapshot-schedule-cron etcd-snapshot-retention etcd-snapshot-dir etcd-s3*", Same),
     ("etcd-snapshot-name etcd-snapshot-compress etcd-snapshot-reconcile-interval", Needless("snapshots have one format and fixed names; `xebec snapshot list` shows them")),
     ("etcd-snapshot-restrictions", Needless("no client can choose where a master writes")),
-    ("etcd-expose-metrics supervisor-metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
+    ("etcd-expose-metrics", Same),
+    ("supervisor-metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
     ("secrets-encryption secrets-encryption-provider", Needless(ENCRYPTED)),
 
     ("node-name K3S_NODE_NAME", Same),

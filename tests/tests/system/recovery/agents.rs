@@ -25,7 +25,7 @@ impl Cluster {
         let host = network.host(10)?;
         let server = format!("--server=https://{}:6443", host.address);
         let advertise = format!("--advertise-address={}", host.address);
-        let flags = ["--disable-agent".to_owned(), advertise];
+        let flags = ["--disable-agent".to_owned(), "--etcd-expose-metrics".to_owned(), advertise];
         let mut master = Machine::start(host, "server", "master", &flags)?;
         let kubectl = master.kubectl()?;
         let secret = eventually("a token", TIMEOUT, || token(&master.kubeconfig(), &["create"]))?;
@@ -129,6 +129,8 @@ fn agent_that_starts_while_its_master_is_down_waits_and_then_registers_its_node(
     let ca = cluster.master.data_dir().join("server/tls/ca.crt");
     let code = Curl::on(&agent.host, "https://127.0.0.1:6444/api/v1/nodes").trusting(&ca).code()?;
     ensure!(matches!(code, 401 | 403), "the API on loopback answered an anonymous client with {code}");
+    let metrics = format!("http://{}:2381/metrics", cluster.master.host.address);
+    contains(&Curl::on(&agent.host, metrics).ok()?, "etcd_server_has_leader")?;
 
     let capacity = r#"{"status":{"capacity":{"example.com/a":"4"}}}"#;
     let patch = format!("patch node {NAME} --subresource=status --type=merge -p {capacity}");
