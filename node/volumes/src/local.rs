@@ -295,7 +295,7 @@ impl Node {
 
     fn make_directory(&self, directory: &Path, project: u32, description: &Description) -> Result<()> {
         let bytes = description.bytes;
-        self.admit(bytes, &description.claim)?;
+        self.admit(bytes, &description.claim, None)?;
         let made = std::fs::create_dir(directory);
         made.map_err(|error| Status::internal(format!("{}: {error}", directory.display())))?;
         let quotas = self.quotas()?;
@@ -316,7 +316,7 @@ impl Node {
             match description.project {
                 Some(project) => {
                     let _guard = self.space.lock();
-                    self.admit(bytes - description.bytes, "")?;
+                    self.admit(bytes - description.bytes, "", None)?;
                     self.quotas()?.limit(project, bytes)?;
                 }
                 None => self.take(&image, bytes, "")?,
@@ -397,7 +397,7 @@ impl Node {
     /// file already has are kept. `new_claim` identifies the claim of a new volume, and is empty if an existing volume grows.
     fn take(&self, image: &Path, bytes: u64, new_claim: &str) -> Result<()> {
         let _guard = self.space.lock();
-        image::reserve(image, bytes, |more| self.admit(more, new_claim))
+        image::reserve(image, bytes, |more| self.admit(more, new_claim, Some(image)))
     }
 
     /// Allocates the disk blocks of a restored volume's image file again. The file released its unused blocks while the volume was deleted
@@ -416,11 +416,12 @@ impl Node {
 
     /// Checks that the node has room for `bytes` more bytes of volumes, and fails if it does not. To make room, it purges as many as needed
     /// of the deleted volumes whose data is still kept. `new_claim` is the claim of a new volume, or empty if an existing volume grows.
-    fn admit(&self, bytes: u64, new_claim: &str) -> Result<()> {
+    /// If the bytes are for an `image`, they include all blocks that it lacks.
+    fn admit(&self, bytes: u64, new_claim: &str, image: Option<&Path>) -> Result<()> {
         if bytes == 0 {
             return Ok(());
         }
-        self.keep.admit(self.disk()?, bytes)?;
+        self.keep.admit(self.disk_for(image)?, bytes)?;
         let disk = self.unpromised()?;
         let needed = (bytes + self.keep.for_new(disk.all)).saturating_sub(disk.free);
         self.kept.make_room(self.folders.root(), needed, new_claim)
@@ -450,12 +451,23 @@ impl Node {
     /// Returns the disk space that is available for new volumes. The space of deleted volumes that are still kept counts as free, and the
     /// space that pods have requested counts as used.
     fn disk(&self) -> Result<Supply> {
+        self.disk_for(None)
+    }
+
+    /// Returns the disk space that is available for the image file `own`. The blocks that other images lack count as used, also while
+    /// their volumes are still being created.
+    fn disk_for(&self, own: Option<&Path>) -> Result<Supply> {
+        let root = self.folders.root();
+        let folders = std::fs::read_dir(root).map_err(folder::failed(root))?;
+        let images = folders.flatten().map(|entry| entry.path().join(IMAGE));
+        let others = images.filter(|path| Some(path.as_path()) != own);
+        let unallocated: u64 = others.map(|path| image::unallocated(&path)).sum();
         let Supply { free, all } = self.unpromised()?;
         let kept = self.kept.beside(self.folders.root());
         let kept: u64 = kept.iter().map(|volume| volume.bytes).sum();
         let requested = self.requested.get().map_or(0, |requested| requested());
         let allocated = self.reserved_on_node_fs().saturating_add(requested);
-        let free = (free + kept).min(all.saturating_sub(allocated));
+        let free = (free + kept).saturating_sub(unallocated).min(all.saturating_sub(allocated));
         Ok(Supply { free, all })
     }
 }

@@ -45,6 +45,11 @@ pub(super) fn reserve(image: &Path, bytes: u64, admit: impl FnOnce(u64) -> Resul
     file.sync_all().map_err(failed)
 }
 
+/// Returns how many bytes of an image file have no blocks. ZFS answers `fallocate` with a sparse file.
+pub(super) fn unallocated(image: &Path) -> u64 {
+    image.metadata().map_or(0, |file| file.len().saturating_sub(file.blocks() * 512))
+}
+
 /// Deallocates the blocks of an image file that are in the byte ranges `free`, and those that were never written. The file keeps its size.
 /// It must not be attached to a loop device.
 pub(super) fn release_unused(image: &Path, free: &[Range<u64>]) -> io::Result<()> {

@@ -328,3 +328,18 @@ async fn volume_that_does_not_fit_on_the_node_is_rejected_and_leaves_no_files() 
     fixture.volumes.delete("v").await.expect("deleted");
     fixture.is_clean();
 }
+
+#[tokio::test]
+async fn blocks_that_a_sparse_image_lacks_are_not_given_to_another_volume() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let raw = |handle: &str| VolumeRequest { block: true, ..request(handle, 1) };
+    fixture.volumes.create(raw("a")).await.expect("created");
+    let all = fixture.volumes.current.disk().expect("read").all;
+    let image = File::options().write(true).open(fixture.image("a")).expect("opened");
+    image.set_len(all).expect("extended");
+    let error = fixture.volumes.create(raw("b")).await.expect_err("the disk is promised");
+    assert_eq!(error.code(), Code::ResourceExhausted);
+    fixture.volumes.expand("a", 2 * MIB).await.expect("its own blocks do not count twice");
+}
