@@ -4,7 +4,8 @@
 //! the disk could never be deleted.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use file_util::disk_space::DiskSpace;
@@ -46,9 +47,10 @@ impl Reserve {
         }
         std::fs::create_dir_all(&self.0)?;
         (0..FILES).try_for_each(|number| {
-            let (path, flags) = (self.file(number), FallocateFlags::empty());
-            fallocate(File::create(&path)?, flags, 0, FILE_BYTES)
-                .or_else(|_| std::fs::write(&path, vec![1; FILE_BYTES as usize]))
+            let mut file = File::create(self.file(number))?;
+            // Its result proves nothing: ZFS reports success, and allocates no block.
+            let _ = fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES);
+            fill_if_sparse(&mut file)
         })
     }
 
@@ -58,5 +60,30 @@ impl Reserve {
         if removed.take(FILES_PER_PIECE).count() > 0 {
             tracing::info!("the disk is full: released some of the space reserved for containerd");
         }
+    }
+}
+
+/// Fills a placeholder file that lacks blocks with random bytes, which no file system can compress.
+fn fill_if_sparse(file: &mut File) -> io::Result<()> {
+    if file.metadata()?.blocks() * 512 < FILE_BYTES {
+        io::copy(&mut File::open("/dev/urandom")?.take(FILE_BYTES), file)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn sparse_placeholder_file_is_filled_with_random_bytes() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(FILE_BYTES).unwrap();
+        fill_if_sparse(file.as_file_mut()).unwrap();
+        let bytes = std::fs::read(file.path()).unwrap();
+        assert_eq!(bytes.len() as u64, FILE_BYTES);
+        assert_eq!(BTreeSet::from_iter(bytes).len(), 256);
     }
 }
