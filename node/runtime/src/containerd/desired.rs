@@ -11,7 +11,7 @@ use super::config::{CRI_PLUGIN, MachineFacts, Plugins, table_at};
 use super::drop_ins::DropIn;
 use super::fingerprint::Fingerprint;
 use super::registries::Registries;
-use super::{Containerd, ContainerdError, config, drop_ins, handlers, registries};
+use super::{Containerd, ContainerdError, config, drop_ins, handlers, programs, registries};
 
 pub(super) struct Desired {
     pub(super) facts: MachineFacts,
@@ -50,6 +50,7 @@ impl Containerd {
                 Err(error) => problems.push(format!("{} is left out: {error}", path.display())),
             }
         }
+        drop_ins::prefer_bin_dirs(&mut config, || programs::version(facts.containerd.parent()?));
         self.config_check.record_causes(&problems);
         let handlers = handlers::names(&mut config);
         // Pods that should be in a sandboxed runtime must not run under runc instead.

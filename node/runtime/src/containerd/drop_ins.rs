@@ -11,6 +11,7 @@ use toml::{Table, Value};
 use super::config::{CRI_PLUGIN, IMAGES_PLUGIN, table_at};
 use super::handlers;
 use super::handlers::{RUNTIMES, SYSTEMD_CGROUP};
+use super::programs::Version;
 
 /// The directory with the drop-in configuration files of the containerd that is installed on the machine itself. Installers of container
 /// runtimes, such as NVIDIA's, write their files there.
@@ -129,6 +130,15 @@ fn added_runtimes(mut file: Table, systemd_cgroup: bool) -> Table {
     *table_at(&mut added, &RUNTIMES) = runtimes;
     handlers::set_cgroup_driver(&mut added, systemd_cgroup);
     added
+}
+
+/// Removes `cni.bin_dir` if a drop-in file has set `cni.bin_dirs`, because containerd cannot use both. A containerd before 2.1 knows only
+/// `bin_dir`, and keeps it.
+pub(super) fn prefer_bin_dirs(config: &mut Table, version: impl FnOnce() -> Option<Version>) {
+    let cni = table_at(config, &["plugins", CRI_PLUGIN, "cni"]);
+    if cni.contains_key("bin_dirs") && version() >= Some([2, 1, 0]) {
+        cni.remove("bin_dir");
+    }
 }
 
 /// The `*.toml` files of a folder, in the order of their names.
@@ -290,6 +300,17 @@ mod tests {
         let fourth = apply("version = 4\nplugins.'io.containerd.server.v1.grpc'.gid = 7").expect("it is valid");
         assert_eq!(fourth, apply("grpc.gid = 7").expect("it is valid"));
         assert!(fourth["grpc"].get("address").is_some());
+    }
+
+    #[test]
+    fn cni_bin_dirs_of_a_drop_in_replace_bin_dir_if_containerd_knows_them() {
+        let several = "plugins.'io.containerd.cri.v1.runtime'.cni.bin_dirs = ['/a', '/b']";
+        for (text, version, is_kept) in [(several, [2, 1, 0], false), (several, [2, 0, 9], true), ("", [2, 1, 0], true)]
+        {
+            let mut config = apply(text).expect("it is valid");
+            prefer_bin_dirs(&mut config, || Some(version));
+            assert_eq!(config["plugins"][CRI_PLUGIN]["cni"].get("bin_dir").is_some(), is_kept, "{text} {version:?}");
+        }
     }
 
     #[test]

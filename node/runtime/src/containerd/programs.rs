@@ -15,7 +15,7 @@ use super::fingerprint::identity;
 /// The programs that belong to one release of containerd.
 const PROGRAMS: [&str; 3] = ["containerd", SHIM, "ctr"];
 
-type Version = [u32; 3];
+pub(super) type Version = [u32; 3];
 
 /// Returns the path of one of containerd's programs.
 pub(super) fn locate(program: &'static str) -> Result<PathBuf, ContainerdError> {
@@ -46,7 +46,7 @@ fn newer_on_host(search_path: &OsString) -> Option<PathBuf> {
 }
 
 /// Returns the version of the containerd in `folder`. It is asked only once for each binary.
-fn version(folder: &Path) -> Option<Version> {
+pub(super) fn version(folder: &Path) -> Option<Version> {
     static KNOWN: Mutex<Vec<(String, Version)>> = Mutex::new(Vec::new());
     let program = folder.join("containerd");
     let binary = identity(&program);
