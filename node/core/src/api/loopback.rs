@@ -84,6 +84,24 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+    use crate::config::{Identity, Pem};
+
+    #[tokio::test]
+    async fn taken_loopback_port_fails_a_health_check_and_does_not_end_the_agent() -> io::Result<()> {
+        let other = TcpListener::bind("127.0.0.1:0").await?;
+        let address = other.local_addr()?;
+        let pem = || Pem::Inline(String::new());
+        let identity = || Identity { cert: pem(), key: pem() };
+        let mut config = AgentConfig::new("https://127.0.0.1:1", pem(), identity(), identity(), "a", address.ip(), "");
+        config.lb_server_port = address.port();
+        let (tasks, mut ended) = Tasks::new(config.health.clone(), CancellationToken::new());
+        serve_on_loopback(&config, &Servers::parse(&config.servers).unwrap(), &tasks);
+        config.health.changed_from(&[]).await;
+        let problem = config.health.problems()[0].to_string();
+        assert!(problem.contains(&address.to_string()) && problem.contains("--lb-server-port"), "{problem}");
+        assert!(ended.try_recv().is_err());
+        Ok(())
+    }
 
     #[tokio::test]
     async fn connection_on_loopback_skips_a_dead_master_and_ends_when_the_agent_leaves_its_master() -> io::Result<()> {

@@ -47,6 +47,8 @@ fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is
     contains(&preflight(&master)?, "ok       firewall")?;
 
     a_pod_reaches_the_api_and_the_agent(&kubectl, &master)?;
+    let code = Curl::on(&master.host, "https://127.0.0.1:6444/api/v1/nodes").insecure().code()?;
+    ensure!(matches!(code, 401 | 403), "the API on loopback answered an anonymous client with {code}");
 
     let healthz = || Curl::on(&master.host, "http://127.0.0.1:10248/healthz").body();
     sh("ufw insert 1 deny from 10.42.0.0/16")?;
