@@ -104,7 +104,7 @@ impl VirtualIp {
             let claim = claims.into_iter().find(|claim| claim.address == self.address);
             if sender.node == self.own.node {
                 self.was_held = Some(claim.is_some());
-                // A former leader that was frozen claims the address until it learns of its successor. The handover then begins anew.
+                // A former leader that was frozen claims the address until it learns of its successor. The handover then begins again.
                 if let Some(term) = &mut self.term
                     && claim.is_some()
                     && term.held_since.is_some()
