@@ -29,7 +29,7 @@ const CLOCK_SECONDS: [i64; 5] = [-60, -3, 3, 60, 3600];
 /// The possible clock offsets in a cluster with nodes, in seconds. They are as large as on a machine without a clock battery, and reach
 /// past the expiry of certificates.
 pub const LARGE_CLOCK_STEPS: [i64; 5] = [-400 * 86_400, -3600, 60, 3600, 400 * 86_400];
-/// The maximum number of fault injection steps that run before the test checks that a cluster with nodes recovers.
+/// The maximum number of fault injection steps that run before the test checks that the cluster recovers.
 const STEPS_BETWEEN_RECOVERIES: usize = 4;
 /// The interval between two state changes of a flapping link.
 pub const FLAP_EVERY: Duration = Duration::from_millis(700);
@@ -96,6 +96,9 @@ impl Nemesis {
     /// Runs the schedule, and returns after `length`. A step that overruns delays the later steps, and steps that would then end after
     /// `length` are skipped. The run ends early if the cluster does not recover.
     pub async fn run(&self, cluster: &mut Cluster, steps: &[Step], length: Duration) -> Result<()> {
+        if !self.settles(cluster).await? {
+            return Ok(());
+        }
         let (mut late, mut unchecked) = (Duration::ZERO, 0);
         for step in steps {
             let planned = self.start + step.at + late;
@@ -108,11 +111,6 @@ impl Nemesis {
                     return Ok(());
                 }
             }
-            let is_long = step.strikes[0].kind.is_of_surroundings();
-            // A status that is still red would hide what it misses.
-            if is_long && Instant::now() < self.start + length && !self.settles(cluster).await? {
-                return Ok(());
-            }
             let begin = planned.max(Instant::now());
             let until = begin + step.lasts;
             if until > self.start + length {
@@ -121,32 +119,28 @@ impl Nemesis {
             sleep_until(begin).await;
             let text = self.step(cluster, step, until).await?;
             self.note(begin - self.start, text);
-            unchecked += 1;
-            if is_long {
-                unchecked = 0;
-                if !self.recovers(cluster).await? || !self.settles(cluster).await? {
-                    return Ok(());
-                }
-            }
             late += Instant::now().saturating_duration_since(planned + step.lasts);
+            // The next fault would hide a status that stays red.
+            unchecked =
+                if step.strikes[0].kind.is_of_surroundings() { STEPS_BETWEEN_RECOVERIES } else { unchecked + 1 };
         }
-        if (unchecked == 0 || self.recovers(cluster).await?) && self.settles(cluster).await? {
+        if unchecked == 0 || self.recovers(cluster).await? {
             sleep_until(self.start + length).await;
         }
         Ok(())
     }
 
-    /// Waits until pods work again after the last fault, records the recovery, and returns whether it succeeded. Without nodes, it always
-    /// returns true.
+    /// Waits until pods work again after the last fault, records the recovery, and returns whether it succeeded. It waits for the probe
+    /// too, so that the short outages of many faults do not add up to a long one.
     async fn recovers(&self, cluster: &mut Cluster) -> Result<bool> {
         if cluster.level() != Level::Nodes {
-            return Ok(true);
+            return self.settles(cluster).await;
         }
         let at = self.observed.borrow().healed;
         let recovery = recovery::wait(cluster, self.start, at).await?;
         let recovered = recovery.failure.is_none();
         self.record(recovery);
-        Ok(recovered)
+        Ok(recovered && self.settles(cluster).await?)
     }
 
     /// Returns whether the probe passes and status is green in time. Without a probe, it always returns true.
