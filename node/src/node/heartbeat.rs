@@ -87,7 +87,7 @@ impl Heartbeat {
                 devices: self.devices.borrow_and_update().clone(),
                 volume_bytes: *self.volume_bytes.borrow_and_update(),
                 is_shutting_down: *shutdown.borrow_and_update(),
-                problems: memory.lasting.update(&problems, Instant::now()).to_vec(),
+                problems: memory.lasting.update(&problems, Instant::now()),
             };
             let node = self.registration.borrow_and_update().node();
             let settled = match node {

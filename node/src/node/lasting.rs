@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use health::Problem;
 use node_core::api;
 
+use super::readiness::affects_readiness;
+
 /// The minimum time between two samples of the checks. It bounds the writes for a check that flaps, or whose cause keeps changing.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(9);
 /// The maximum length of a published cause, in characters. Every watcher of Nodes receives it.
@@ -19,7 +21,13 @@ pub(super) struct Lasting {
 }
 
 impl Lasting {
-    pub(super) fn update(&mut self, problems: &[Problem], now: Instant) -> &[Problem] {
+    /// Returns the problems to publish now. Those that make the node NotReady have their own grace period, and are not held back here.
+    pub(super) fn update(&mut self, problems: &[Problem], now: Instant) -> Vec<Problem> {
+        let (required, others): (Vec<_>, Vec<_>) = problems.iter().cloned().partition(affects_readiness);
+        [required.as_slice(), self.sample(&others, now)].concat()
+    }
+
+    fn sample(&mut self, problems: &[Problem], now: Instant) -> &[Problem] {
         let fails_in = |all: &[Problem], problem: &Problem| all.iter().any(|one| one.check == problem.check);
         // Many checks fail without a master. All nodes would report that just when the masters are back.
         if problems.iter().any(|problem| problem.check == api::CHECK) {
@@ -52,7 +60,7 @@ mod tests {
         let start = Instant::now();
         let steps: [(u64, &[&str], &[&str]); 9] = [
             (0, &["a", "flaps"], &[]),
-            (1, &["a"], &[]),
+            (1, &["a", "dns"], &["dns at 1"]),
             (10, &["a", "flaps"], &["a at 10"]),
             (11, &["a"], &["a at 10"]),
             (20, &["a", "b", api::CHECK], &["a at 10"]),

@@ -35,8 +35,11 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(25);
 /// Selects those of the failing health checks in `problems` that keep the node from being Ready. Returns a message with the cause and the
 /// fix for each.
 pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
-    let counted = problems.iter().filter(|problem| REQUIRED_CHECKS.contains(&problem.check.as_str()));
-    counted.map(Problem::to_string).collect()
+    problems.iter().filter(|problem| affects_readiness(problem)).map(Problem::to_string).collect()
+}
+
+pub(super) fn affects_readiness(problem: &Problem) -> bool {
+    REQUIRED_CHECKS.contains(&problem.check.as_str())
 }
 
 /// Tracks since when the node's health checks have been failing, in order to delay the change from Ready to NotReady by a grace period.

@@ -50,7 +50,7 @@ pub(super) struct LocalState {
     /// The bytes that local volumes have reserved on the data directory's filesystem.
     pub(super) volume_bytes: u64,
     pub(super) is_shutting_down: bool,
-    /// The lasting problems of all health checks, whether or not they affect readiness.
+    /// The problems to publish, whether or not they affect readiness.
     pub(super) problems: Vec<Problem>,
 }
 
