@@ -65,8 +65,12 @@ pub fn problems(node: &Value) -> Vec<Problem> {
             problems.push(problem("NotReady", message, NOT_READY_FIX));
         }
     }
-    let others = BAD_WHEN_TRUE.into_iter().chain(degraded);
-    problems.extend(others.filter_map(|(kind, fix)| Some(problem(kind, condition(node, kind, "True")?, fix))));
+    for (kind, fix) in BAD_WHEN_TRUE.into_iter().chain(degraded) {
+        if let Some(message) = condition(node, kind, "True") {
+            let with_own_fix = Problem::decode(&format!("{kind}: {message}"));
+            problems.push(with_own_fix.unwrap_or_else(|| problem(kind, message, fix)));
+        }
+    }
     problems
 }
 
@@ -107,6 +111,8 @@ mod tests {
         assert!(of(&[READY, ("DiskPressure", "True", "full")])[0].starts_with("DiskPressure: full. Fix: "));
         let degraded = of(&[READY, ("PodNetworkDegraded", "True", "node n2 does not answer")]);
         assert!(degraded[0].starts_with("PodNetworkDegraded: node n2 does not answer. Fix: "));
+        let with_fix = of(&[READY, ("PodNetworkDegraded", "True", "node n2 is silent. Fix: open the port")]);
+        assert_eq!(with_fix, ["PodNetworkDegraded: node n2 is silent. Fix: open the port"]);
     }
 
     #[test]
