@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dialer::{CaBundleError, Connector, Dialer, Location, ProxySettings, Trust, cause, client_tls};
 use features::Features;
+use health::LastFailure;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use http::{Method, Request, Response, Uri};
 use http_body_util::Full;
@@ -35,6 +36,7 @@ pub use response::{Reply, WebhookError};
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*");
 const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes the clients of webhooks.
 #[derive(Clone)]
@@ -104,6 +106,26 @@ impl ClientFactory {
 }
 
 impl WebhookServer {
+    /// How often [`Self::renew_failure`] must be called.
+    pub const RENEW_INTERVAL: Duration = Duration::from_secs(20);
+
+    /// Keeps the recent failure of a call from expiring if the server still accepts no TLS connection. Further calls would not do that,
+    /// because controllers back off for many minutes. Without such a failure, the server is not contacted.
+    pub async fn renew_failure(&self, failure: &LastFailure) {
+        if failure.recent_cause().is_none() {
+            return;
+        }
+        if let Some(Ok(pools)) = &self.pools
+            && tokio::time::timeout(PROBE_TIMEOUT, Box::pin(pools.connects())).await.unwrap_or(false)
+        {
+            return;
+        }
+        // A call may have succeeded meanwhile.
+        if let Some(cause) = failure.recent_cause() {
+            failure.set(cause);
+        }
+    }
+
     /// Posts a document and reads the response. The server gets the timeout as a query parameter.
     ///
     /// # Errors

@@ -336,7 +336,8 @@ fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
         async move {
             tokio::join!(
                 readiness::probe(&*core.store, &core.caches, &core.health),
-                failing_servers::keep_reporting(&core)
+                failing_servers::keep_reporting(&core),
+                failing_servers::keep_renewing(&core)
             );
         }
     }));

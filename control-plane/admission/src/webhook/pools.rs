@@ -32,6 +32,11 @@ impl Pools {
         Self { balances, common: connector.clone().client(), connector, by_endpoint: Mutex::default() }
     }
 
+    /// Returns whether a new TLS connection can be opened.
+    pub(super) async fn connects(&self) -> bool {
+        self.connector.open().await.is_ok()
+    }
+
     /// Returns the HTTP client for one webhook call. With load balancing enabled, that is the connection pool of one of the webhook's
     /// endpoints.
     pub(super) fn client(&self) -> HttpClient {

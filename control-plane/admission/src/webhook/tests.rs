@@ -59,6 +59,22 @@ async fn webhook_server_must_present_a_certificate_signed_by_its_configured_ca_b
 }
 
 #[tokio::test]
+async fn failure_of_a_webhook_expires_once_its_server_accepts_connections() {
+    let server = HookServer::start(|_| allowed()).await;
+    let wait = async || {
+        tokio::time::pause();
+        tokio::time::advance(LastFailure::REPORTED_FOR / 2).await;
+        tokio::time::resume();
+    };
+    let failure = LastFailure::default();
+    failure.set("refused".into());
+    wait().await;
+    servers().at(&server.client_config()).renew_failure(&failure).await;
+    wait().await;
+    assert_eq!(failure.recent_cause(), None);
+}
+
+#[tokio::test]
 async fn webhook_service_reference_resolves_to_a_ready_endpoint() {
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());

@@ -1,8 +1,13 @@
 //! Reports the store, aggregated APIs and conversion webhooks when they fail requests. Admission reports its own webhooks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use admission::WebhookServer;
+use futures::future::join_all;
+
 use crate::handlers::Core;
+use crate::registry::conversion::Converter;
 use crate::storage::readiness::quorum_check;
 
 const PERIOD: Duration = Duration::from_secs(5);
@@ -19,6 +24,19 @@ pub(super) async fn keep_reporting(core: &Core) {
     }
 }
 
+/// Keeps the failures of conversion webhooks from expiring while their servers are down. Never returns.
+pub(super) async fn keep_renewing(core: &Core) {
+    loop {
+        tokio::time::sleep(WebhookServer::RENEW_INTERVAL).await;
+        join_all(converters(core).into_iter().map(Converter::renew_failure)).await;
+    }
+}
+
+fn converters(core: &Core) -> Vec<Arc<Converter>> {
+    let snapshot = core.registry.snapshot();
+    snapshot.crds.values().filter_map(|crd| crd.stored.as_ref()?.versions.as_ref()?.converter.clone()).collect()
+}
+
 pub(super) fn report(core: &Core) {
     // The writes that have failed without a quorum must not be reported once it is back.
     if !quorum_check(&core.health).passes() {
@@ -26,9 +44,6 @@ pub(super) fn report(core: &Core) {
     }
     core.health.check("writes", WRITES_FIX).record_causes(core.failed_writes.lasting_cause());
     core.health.check("aggregated-apis", AGGREGATED_FIX).record_causes(core.aggregator.problems());
-    let snapshot = core.registry.snapshot();
-    let converters =
-        snapshot.crds.values().filter_map(|crd| crd.stored.as_ref()?.versions.as_ref()?.converter.as_ref());
-    let causes = converters.filter_map(|converter| converter.last_failure.recent_cause());
+    let causes = converters(core).into_iter().filter_map(|converter| converter.last_failure.recent_cause());
     core.health.check("conversion-webhooks", CONVERSION_FIX).record_causes(causes);
 }

@@ -62,7 +62,7 @@ impl Dispatcher {
         let took = started.elapsed();
         let call = WebhookCall { name: &webhook.name, step: self.step, operation: write.operation.as_str() };
         if matches!(outcome, Ok(_) | Err(Failure::Denied(_))) {
-            webhook.last_failure.clear();
+            webhook.health.last_failure.clear();
         }
         match outcome {
             Ok(value) => {
@@ -99,7 +99,7 @@ impl Dispatcher {
                     let cause = format!("the configuration {} rejects writes: {why}", webhook.configuration);
                     // A client's own short timeout says nothing about the webhook.
                     if write.deadline.is_none_or(|deadline| Instant::now() < deadline) {
-                        self.failing.record(&webhook.last_failure, cause);
+                        self.failing.record(&webhook.health, cause);
                     }
                     return Err(Status::internal_error(why));
                 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use api_client::{AdminKind, Memoized, ObjectReader};
 use api_machinery::ObjectExt;
 use features::Features;
-use health::LastFailure;
 use serde_json::Value;
 use validation::ExpressionCompiler;
 
+use super::failing::{IsStored, WebhookHealth};
 use super::review::ReviewVersion;
 use crate::interfaces::Attributes;
 use crate::plugins::expression::Conditions;
@@ -43,7 +43,7 @@ pub(super) struct Webhook {
     /// The first of the webhook's AdmissionReview versions that this server supports.
     pub review: Option<ReviewVersion>,
     pub server: Arc<WebhookServer>,
-    pub last_failure: Arc<LastFailure>,
+    pub health: Arc<WebhookHealth>,
 }
 
 /// All webhooks of one kind of configuration, in the order in which they are called.
@@ -108,6 +108,7 @@ impl Configurations {
         let seconds = webhook.number(&["timeoutSeconds"]);
         let seconds = seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS).max(0);
         let versions = webhook.list(&["admissionReviewVersions"]).iter();
+        let server = self.servers.at(&webhook["clientConfig"]);
         Webhook {
             name: name.to_owned(),
             configuration: configuration.to_owned(),
@@ -122,8 +123,18 @@ impl Configurations {
                 class => Some(matches!(class, "None" | "NoneOnDryRun")),
             },
             review: versions.filter_map(Value::as_str).find_map(ReviewVersion::parse),
-            server: self.servers.at(&webhook["clientConfig"]),
-            last_failure: Arc::default(),
+            health: WebhookHealth::new(server.clone(), self.is_stored(configuration.to_owned(), webhook.clone())),
+            server,
         }
+    }
+
+    /// Returns a function that tells whether the API still has this webhook unchanged.
+    fn is_stored(&self, configuration: String, webhook: Value) -> IsStored {
+        let reader = self.reader.clone();
+        let kind = self.kind;
+        Box::new(move || {
+            let stored = reader.get(kind.group(), kind.plural(), "", &configuration);
+            stored.is_some_and(|stored| stored.list(&["webhooks"]).contains(&webhook))
+        })
     }
 }

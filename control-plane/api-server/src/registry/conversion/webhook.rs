@@ -28,6 +28,11 @@ impl Converter {
         Self { server: servers.at(&webhook["clientConfig"]), webhook, last_failure: LastFailure::default() }
     }
 
+    /// Keeps the last failure from expiring if the server still cannot be reached.
+    pub async fn renew_failure(self: Arc<Self>) {
+        self.server.renew_failure(&self.last_failure).await;
+    }
+
     /// Converts objects to the version `wanted`, keeping their order. Objects already in that version are not sent to the webhook.
     ///
     /// # Errors
