@@ -1,7 +1,7 @@
-//! Deletes, over netlink, the conntrack entries of UDP flows whose endpoint is gone, and those of former pods.
+//! Deletes, over netlink, the conntrack entries of UDP flows whose endpoint is gone, of unanswered connections, and of former pods.
 //!
 //! A UDP client that keeps its port would be sent to the removed endpoint for as long as it keeps sending, because its entry never expires.
-//! TCP connections break by themselves and need no cleanup. This module must not know Services.
+//! Established TCP connections break by themselves and need no cleanup. This module must not know Services.
 //!
 //! Upstream: `pkg/proxy/conntrack`.
 
@@ -26,6 +26,10 @@ const NLM_F_DUMP: u16 = 0x300;
 /// The attribute of a conntrack entry that holds its original tuple.
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+const CTA_STATUS_MASK: u16 = 26;
+/// The status bit of a conntrack entry that has seen a packet in each direction.
+const IPS_SEEN_REPLY: u32 = 2;
 /// The attribute of a conntrack tuple that holds its IP addresses.
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
@@ -60,9 +64,25 @@ pub(crate) fn set_tcp_timeouts() {
 
 /// Deletes the UDP flows for which `stale` is true, and returns their number. Blocks while the kernel lists its entries.
 pub(crate) fn delete_udp_flows(family: IpFamily, stale: impl Fn(&Flow) -> bool) -> std::io::Result<usize> {
-    delete(family, |payload| {
+    delete(family, &[], |payload| {
         let (flow, tuple) = parse_entry(payload)?;
         stale(&flow).then(|| tuple.to_vec())
+    })
+}
+
+/// Deletes the flows to these destinations that were neither translated nor answered, so that their next packet passes the NAT rules again.
+/// Blocks while the kernel lists its entries.
+pub(crate) fn delete_unanswered_flows(family: IpFamily, destinations: &BTreeSet<SocketAddr>) -> std::io::Result<usize> {
+    // Kernels before 5.15 ignore this filter.
+    let filter = [attribute(CTA_STATUS, &[0; 4]), attribute(CTA_STATUS_MASK, &IPS_SEEN_REPLY.to_be_bytes())].concat();
+    delete(family, &filter, |payload| {
+        let entry = payload.get(4..)?;
+        let original = find(entry, CTA_TUPLE_ORIG)?;
+        let destination = tuple_end(original, TupleEnd::Destination)?;
+        let is_translated = tuple_end(find(entry, CTA_TUPLE_REPLY)?, TupleEnd::Source)? != destination;
+        let status = u32::from_be_bytes(*find(entry, CTA_STATUS)?.first_chunk()?);
+        let is_answered = status & IPS_SEEN_REPLY != 0;
+        (destinations.contains(&destination) && !is_translated && !is_answered).then(|| original.to_vec())
     })
 }
 
@@ -77,12 +97,12 @@ pub(crate) fn delete_flows_of(addresses: &BTreeSet<IpAddr>) -> std::io::Result<(
     };
     let families: BTreeSet<_> = addresses.iter().copied().map(IpFamily::of).collect();
     let mut families = families.into_iter();
-    families.try_for_each(|family| delete(family, pick).map(drop))
+    families.try_for_each(|family| delete(family, &[], pick).map(drop))
 }
 
 /// Deletes the conntrack entries of this IP family that `pick` selects. `pick` gets each entry's netlink payload, and returns the entry's
-/// original-direction tuple to delete it, or `None` to keep it.
-fn delete(family: IpFamily, pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io::Result<usize> {
+/// original-direction tuple to delete it, or `None` to keep it. `filter` holds the attributes of the request for the entries.
+fn delete(family: IpFamily, filter: &[u8], pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io::Result<usize> {
     let message = |kind, flags, attributes: &[u8]| {
         let mut message = message(kind, flags, attributes);
         if family == IpFamily::V6 {
@@ -93,7 +113,7 @@ fn delete(family: IpFamily, pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io:
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&NetlinkAddr::new(0, 0))?;
-    socket.send(&message(CT_GET, NLM_F_REQUEST | NLM_F_DUMP, &[]), 0)?;
+    socket.send(&message(CT_GET, NLM_F_REQUEST | NLM_F_DUMP, filter), 0)?;
     let mut tuples: Vec<Vec<u8>> = Vec::new();
     'dump: loop {
         let (bytes, _) = socket.recv_from_full()?;

@@ -1,4 +1,4 @@
-//! The proxy's I/O loop: waits for changes, writes rules to the kernel, and deletes the conntrack entries of stale UDP flows.
+//! The proxy's I/O loop: waits for changes, writes rules to the kernel, and deletes the conntrack entries of stale flows.
 //!
 //! It must not decide what the rules are.
 
@@ -19,7 +19,7 @@ use super::{ProxyConfig, ProxyInputs, addresses, external_ips, metrics};
 use crate::agent::NodeAgent;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
-use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
+use crate::kernel::conntrack::{delete_udp_flows, delete_unanswered_flows, set_tcp_timeouts};
 use crate::report::{POLL_PERIOD, report};
 use crate::services::{Key, ServiceState};
 
@@ -227,6 +227,12 @@ impl Kernel {
         if replaced || new.leaves_flows(&old) {
             clear_flows(config.family(), old, plan.udp(plan.services.keys())).await;
         }
+        // A connection that began before its Service had rules has followed the host's routes, and so would all its retransmissions.
+        let new_ports = plan.new_cluster_ports(&before);
+        if !new_ports.is_empty() {
+            let family = config.family();
+            clean_up(move || delete_unanswered_flows(family, &new_ports)).await;
+        }
         Ok(transactions)
     }
 }
@@ -236,11 +242,15 @@ async fn clear_flows(family: IpFamily, before: UdpFrontends, now: UdpFrontends) 
         let own = addresses::all().collect();
         delete_udp_flows(family, |flow| now.is_stale(&before, &own, flow.destination, flow.endpoint))
     };
-    match tokio::task::spawn_blocking(forget).await {
+    clean_up(forget).await;
+}
+
+async fn clean_up(delete: impl FnOnce() -> std::io::Result<usize> + Send + 'static) {
+    match tokio::task::spawn_blocking(delete).await {
         Ok(Ok(0)) => {}
-        Ok(Ok(flows)) => tracing::debug!(flows, "deleted stale UDP conntrack entries"),
+        Ok(Ok(flows)) => tracing::debug!(flows, "deleted stale conntrack entries"),
         Ok(Err(error)) => {
-            tracing::warn!(%error, "failed to delete stale UDP conntrack entries")
+            tracing::warn!(%error, "failed to delete stale conntrack entries")
         }
         Err(error) => tracing::error!(%error, "conntrack cleanup task failed"),
     }

@@ -375,6 +375,27 @@ fn network_in_the_range_of_services_behind_the_default_route_stays_reachable() {
 }
 
 #[test]
+fn connection_that_precedes_the_rules_of_its_service_succeeds_with_its_next_packet() {
+    each_mode(false, |testbed| {
+        testbed.outside.ip("route add blackhole 10.43.0.5");
+        testbed.node.ip("route add 10.43.0.5 via 192.0.2.1");
+        // For conntrack, a second attempt from the same port is a retransmission.
+        let connects_within = |limit: Duration| {
+            testbed.pods[1].block_on(move || async move {
+                let socket = tokio::net::TcpSocket::new_v4().expect("socket");
+                socket.set_reuseaddr(true).expect("option");
+                socket.bind(SocketAddr::new(pod_ip(1), 4000)).expect("bind");
+                let connecting = socket.connect(SocketAddr::from(([10, 43, 0, 5], 80)));
+                tokio::time::timeout(limit, connecting).await.is_ok_and(|outcome| outcome.is_ok())
+            })
+        };
+        assert!(!connects_within(Duration::from_millis(50)));
+        testbed.serve(web(), &[0], Vec::new());
+        assert!(connects_within(IO_TIMEOUT));
+    });
+}
+
+#[test]
 fn clients_with_session_affinity_keep_their_endpoint() {
     each_mode(false, |testbed| {
         let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});

@@ -4,7 +4,7 @@
 //! This module must not depend on iptables or nftables rules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -139,6 +139,18 @@ impl Plan {
     /// The ports of one Service.
     pub(super) fn ports_of(&self, key: &Key) -> &[PlannedPort] {
         self.services.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the ports at cluster IPs that a [merge](Self::merge) has added. `before` is what that merge has returned.
+    pub(super) fn new_cluster_ports(&self, before: &Plan) -> BTreeSet<SocketAddr> {
+        let ports_in = |plan: &Plan| {
+            let mut all = BTreeSet::new();
+            for planned in before.services.keys().flat_map(|key| plan.ports_of(key)) {
+                all.extend(planned.service.cluster_ips.iter().map(|ip| SocketAddr::new(*ip, planned.port.port)));
+            }
+            all
+        };
+        &ports_in(self) - &ports_in(before)
     }
 
     /// Returns the UDP ports and addresses of `services` and of the host ports, each with the endpoints that may answer there.
