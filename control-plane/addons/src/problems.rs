@@ -13,7 +13,6 @@ use crate::secrets;
 /// How long an add-on's problem must last before it is reported, and the delay before the add-on is retried. The delay is needed because a
 /// new CRD takes a moment to be served.
 pub const RETRY: Duration = Duration::from_secs(2);
-pub const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
 
 /// Tracks the add-ons' problems, each of which is a file name and a message.
 #[derive(Default)]
@@ -46,7 +45,7 @@ impl Problems {
         for (file, message) in lasting.difference(&self.reported) {
             events.record_about(secrets::reference(file), EventType::Warning, "ApplyFailed", message);
         }
-        check.fail_each(lasting.iter().map(|(_, message)| (message, FIX)));
+        check.record_causes(lasting.iter().map(|(_, message)| message));
         self.reported = lasting;
         !new.is_empty()
     }

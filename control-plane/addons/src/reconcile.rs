@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::addon::{Addon, is_bundled};
 use crate::objects::{Api, Object, ObjectId, is_managed};
-use crate::problems::{FIX, Problems, RETRY};
+use crate::problems::{Problems, RETRY};
 use crate::prune::{Pruned, Pruner};
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
@@ -18,6 +18,7 @@ use crate::{Config, manifest};
 const HEAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long all manifests must be unchanged before anything is pruned, because an object may be moving to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
+const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
 /// The maximum number of objects that an Event names.
 const MAX_NAMED: usize = 5;
 
