@@ -78,6 +78,8 @@ fn image_gc_on_a_full_disk_removes_only_images_that_can_be_pulled_again() -> Res
     for (name, is_pulled) in [("unused", true), ("named", true), ("imported", false)] {
         import(&cluster, name, is_pulled)?;
     }
+    // The node first ran on the machine's own disk, and has sent the same Event if that disk is nearly full.
+    kubectl.run("delete events --field-selector reason=FreeDiskSpaceFailed")?;
     // The first round is at the start. A tenth stays free.
     cluster.stop()?;
     let fill = "cd agent/containerd/root; fallocate -l $(($(df --output=avail . | tail -1) - 20480))K filler";
