@@ -11,6 +11,8 @@ use super::readiness::affects_readiness;
 const SAMPLE_PERIOD: Duration = Duration::from_secs(9);
 /// The maximum length of a published cause, in characters. Every watcher of Nodes receives it.
 const MAX_CAUSE: usize = 500;
+/// The checks that fail only after several attempts in a row, so that they need no second sample.
+const CONFIRMED: [&str; 2] = ["api-from-pods", "dns-from-pods"];
 
 /// The problems of the checks that have failed in two samples in a row, and have not passed since the first.
 #[derive(Debug, Default)]
@@ -38,16 +40,21 @@ impl Lasting {
         self.published.retain(|known| fails_in(problems, known));
         if self.sampled_at.is_none_or(|at| now >= at + SAMPLE_PERIOD) {
             let lasting = problems.iter().filter(|problem| fails_in(&self.sampled, problem));
-            let shorten = |problem: &Problem| Problem {
-                cause: problem.cause.chars().take(MAX_CAUSE).collect(),
-                ..problem.clone()
-            };
             self.published = lasting.map(shorten).collect();
             self.sampled = problems.to_vec();
             self.sampled_at = Some(now);
         }
+        for problem in problems {
+            if CONFIRMED.contains(&problem.check.as_str()) && !fails_in(&self.published, problem) {
+                self.published.push(shorten(problem));
+            }
+        }
         &self.published
     }
+}
+
+fn shorten(problem: &Problem) -> Problem {
+    Problem { cause: problem.cause.chars().take(MAX_CAUSE).collect(), ..problem.clone() }
 }
 
 #[cfg(test)]
@@ -58,7 +65,7 @@ mod tests {
     fn problem_is_published_once_it_lasts_and_withdrawn_at_once() {
         let mut lasting = Lasting::default();
         let start = Instant::now();
-        let steps: [(u64, &[&str], &[&str]); 9] = [
+        let steps: [(u64, &[&str], &[&str]); 13] = [
             (0, &["a", "flaps"], &[]),
             (1, &["a", "dns"], &["dns at 1"]),
             (10, &["a", "flaps"], &["a at 10"]),
@@ -68,6 +75,10 @@ mod tests {
             (40, &["a", "b"], &["a at 40"]),
             (50, &["a", "b"], &["a at 50", "b at 50"]),
             (51, &["b"], &["b at 50"]),
+            (52, &["api-from-pods"], &["api-from-pods at 52"]),
+            (53, &["api-from-pods"], &["api-from-pods at 52"]),
+            (60, &["api-from-pods"], &["api-from-pods at 60"]),
+            (61, &["dns-from-pods"], &["dns-from-pods at 61"]),
         ];
         for (second, failing, expected) in steps {
             let problems =

@@ -41,7 +41,7 @@ const FAILURE_THRESHOLD: u32 = 5;
 const CONNECTIONS_AFTER_FAILURE: u32 = 12;
 /// How long the node itself must have failed to connect to the Service before that is reported. The Service keeps a master that has died
 /// for a while.
-const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(45);
+const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The probes that have failed in a row.
 #[derive(Default)]
@@ -205,11 +205,15 @@ async fn probe(
     let routed = inner.route().add(route).replace().execute().await;
     routed.map_err(step(action))?;
     let sockets = inside(&sandbox.namespace, || sockets(target, connections))?;
-    let outcome = connect_all(sockets.map_err(namespace_error)?, target).await;
-    if let Some(server) = subnet.cluster_dns {
+    let connecting = connect_all(sockets.map_err(namespace_error)?, target);
+    let outcome = if let Some(server) = subnet.cluster_dns {
         let socket = inside(&sandbox.namespace, || std::net::UdpSocket::bind((source, 0)))?;
-        dns.run(socket.map_err(namespace_error)?, SocketAddr::new(server, DNS_PORT)).await;
-    }
+        let asking = dns.run(socket.map_err(namespace_error)?, SocketAddr::new(server, DNS_PORT));
+        // Where both time out, one after the other would delay the report.
+        tokio::join!(connecting, asking).0
+    } else {
+        connecting.await
+    };
     // The connection has to be closed while the address is still there.
     sleep(Duration::from_millis(200)).await;
     address.remove(inner).await.map_err(step(action))?;
@@ -312,7 +316,7 @@ mod tests {
     #[test]
     fn lasting_failure_of_pods_is_reported_also_if_the_node_cannot_connect_either() {
         for (node_connects, first_reported, expected) in
-            [(true, 4, Verdict::PodNetwork), (false, 23, Verdict::Endpoints)]
+            [(true, 4, Verdict::PodNetwork), (false, 10, Verdict::Endpoints)]
         {
             let mut failures = Failures::default();
             let start = Instant::now();
