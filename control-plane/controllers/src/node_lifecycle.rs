@@ -7,6 +7,7 @@
 //! Upstream: `pkg/controller/nodelifecycle`.
 
 mod health;
+mod overdue;
 mod taints;
 mod zone_states;
 
@@ -52,6 +53,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let leases = context.informer::<Lease>();
     let heartbeats = Arc::new(Heartbeats::default());
+    overdue::start(context, heartbeats.clone());
     let heard = heartbeats.clone();
     leases.on_change(move |change| {
         let lease = change.object();

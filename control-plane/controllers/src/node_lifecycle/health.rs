@@ -64,6 +64,15 @@ impl Heartbeats {
         lease_beat(lease).is_some_and(|said| leases.insert(lease.name().to_owned(), said) != Some(said))
     }
 
+    /// Returns the sorted names of the nodes that have a Lease, and whose last heartbeat is older than `limit`.
+    pub(super) fn silent_for(&self, limit: Duration) -> Vec<String> {
+        let mut names: Vec<String> =
+            self.last.lock().iter().filter(|(_, at)| at.elapsed() > limit).map(|(name, _)| name.clone()).collect();
+        names.retain(|name| self.leases.lock().contains_key(name));
+        names.sort();
+        names
+    }
+
     pub(super) fn forget(&self, node: &str) {
         self.last.lock().remove(node);
         self.leases.lock().remove(node);
