@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::fixture::{Cluster, skip};
 use crate::{agent, selector, template};
+use health::Health;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -72,6 +73,26 @@ async fn a_silent_node_is_detected_when_its_grace_period_ends() {
         let early = grace - SignedDuration::from_millis(1100);
         assert!(silence > early && silence < grace + grace / 2, "{what}: {silence:#}");
     }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn leader_names_a_silent_node_until_its_term_or_the_grace_period_ends() {
+    let health = Health::default();
+    let mut cluster = Cluster::start_with(|options| options.health = health.clone()).await;
+    let causes_after = async |seconds: u64| {
+        skip(Duration::from_secs(seconds)).await;
+        Vec::from_iter(health.problems().into_iter().map(|problem| problem.cause))
+    };
+    let silent = ["the node lost has been silent for over 20 s"];
+    cluster.nodes.add("lost").await;
+    assert_eq!(causes_after(31).await, [""; 0]);
+    cluster.nodes.power_off("lost");
+    assert_eq!(causes_after(30).await, silent);
+    cluster.change_leader().await;
+    assert_eq!(causes_after(0).await, [""; 0]);
+    assert_eq!(causes_after(30).await, silent);
+    assert_eq!(causes_after(30).await, [""; 0], "the Node's condition shows it now");
     cluster.stop().await;
 }
 
