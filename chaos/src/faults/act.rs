@@ -177,7 +177,8 @@ impl Nemesis {
             let struck = self.strike(cluster, strike, &targets, until, &mut drops);
             struck.await.with_context(|| texts.join(", "))?;
             if let Some(expected) = expected {
-                let seen = expected.observe(cluster, self.start.elapsed()).await;
+                let observing = expected.observe(cluster, self.start.elapsed());
+                let seen = on_node::sustain(cluster, strike.kind, targets[0], observing).await;
                 texts.extend(seen.iter().map(|one| format!("{}: {}", one.machine, one.noticed)));
                 self.observed.borrow_mut().symptoms.extend(seen);
             }

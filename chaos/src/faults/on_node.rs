@@ -1,11 +1,12 @@
 //! Faults that hit one node with real containers.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use nix::sys::signal::Signal;
 use testbed::{ProcessId, Random, Resource, output_async};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Kind;
 use super::act::{FLAP_EVERY, LARGE_CLOCK_STEPS};
@@ -15,6 +16,7 @@ use crate::volumes;
 /// The process name of containerd.
 const CONTAINERD: &str = "containerd";
 const DNS: &str = "xebec-dns";
+const REFILL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn strike(cluster: &mut Cluster, kind: Kind, node: usize, mut random: Random) -> Result<()> {
     let host = cluster.agent_host(node);
@@ -49,6 +51,23 @@ pub async fn strike(cluster: &mut Cluster, kind: Kind, node: usize, mut random: 
         other => bail!("{other} is no fault of a node"),
     }
     Ok(())
+}
+
+/// Runs `work`, and meanwhile keeps the node's disk full if the fault has filled it. Each pod that ends frees its volume and its files,
+/// which would heal the fault before the node has looked at its disk.
+pub async fn sustain<T>(cluster: &Cluster, kind: Kind, node: usize, work: impl Future<Output = T>) -> T {
+    let resource = match kind {
+        Kind::NodeFullDisk => Resource::Bytes,
+        Kind::NodeFullInodes => Resource::Inodes,
+        _ => return work.await,
+    };
+    let mut work = std::pin::pin!(work);
+    loop {
+        match timeout(REFILL_INTERVAL, &mut work).await {
+            Ok(done) => return done,
+            Err(_) => cluster.agents[node].disk().fill(resource),
+        }
+    }
 }
 
 /// Reverts the faults that a node cannot repair by itself.

@@ -8,7 +8,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// An upper bound on the number of inodes of a small file system.
-const MAX_INODES: u32 = 1 << 16;
+const MAX_INODES: usize = 1 << 16;
 
 /// A file system in memory with 1,000 inodes, which is unmounted when it is dropped.
 pub struct SmallDisk(tempfile::TempDir);
@@ -62,7 +62,8 @@ pub fn bytes(mount_point: &Path) -> io::Result<()> {
 /// Uses up all inodes that are free now.
 pub fn inodes(mount_point: &Path) -> io::Result<()> {
     let filler = filler(mount_point)?;
-    (0..MAX_INODES).map_while(|number| File::create(filler.join(number.to_string())).ok()).for_each(drop);
+    let existing = fs::read_dir(&filler)?.count();
+    (existing..MAX_INODES).map_while(|number| File::create(filler.join(number.to_string())).ok()).for_each(drop);
     Ok(())
 }
 
