@@ -120,9 +120,10 @@ impl Nemesis {
             let text = self.step(cluster, step, until).await?;
             self.note(begin - self.start, text);
             late += Instant::now().saturating_duration_since(planned + step.lasts);
-            // The next fault would hide a status that stays red.
-            unchecked =
-                if step.strikes[0].kind.is_of_surroundings() { STEPS_BETWEEN_RECOVERIES } else { unchecked + 1 };
+            // The next fault would hide a status that stays red, or add its outage to an already long one.
+            let kind = step.strikes[0].kind;
+            let was_long = kind.is_of_surroundings() || kind.is_partial();
+            unchecked = if was_long { STEPS_BETWEEN_RECOVERIES } else { unchecked + 1 };
         }
         if unchecked == 0 || self.recovers(cluster).await? {
             sleep_until(self.start + length).await;
