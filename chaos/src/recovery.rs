@@ -83,6 +83,7 @@ pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result
 async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     create(&mut api, &format!("{OBJECTS}/services"), &service(new)).await?;
+    remove_rejected(&mut api, new).await?;
     for agent in &cluster.agents {
         let mut pod = pod(new);
         pod["metadata"]["name"] = format!("{new}-{}", agent.name).into();
@@ -101,6 +102,25 @@ async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
     let kubernetes = cluster_ip(&mut api, "default", "kubernetes").await?;
     let all = pods.iter().map(|pod| reaches(pod, &targets, &kubernetes));
     try_join_all(all).await.map(drop)
+}
+
+/// Deletes the pods of `app` that a node has rejected, so that they are created again, as a controller would do.
+async fn remove_rejected(api: &mut Api, app: &str) -> Result<()> {
+    let path = format!("{OBJECTS}/pods?labelSelector=app%3D{app}");
+    let list: Json = serde_json::from_slice(&api.get(&path, CALL_LIMIT).await?)?;
+    for pod in list["items"].as_array().context("items")?.iter().filter(|pod| was_rejected(pod)) {
+        let path = format!("{OBJECTS}/pods/{}", text(&pod["metadata"]["name"]));
+        api.ok(Method::DELETE, &path, "", CALL_LIMIT).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether a node has rejected the pod because its disk was full. That happens to a pod that is bound before the node is tainted,
+/// and as upstream, the pod then stays Failed.
+pub fn was_rejected(pod: &Json) -> bool {
+    let status = &pod["status"];
+    status["phase"] == "Failed"
+        && text(&status["message"]).starts_with("Pod was rejected: The node had condition: [DiskPressure]")
 }
 
 async fn reaches(pod: &Json, targets: &[String], kubernetes: &str) -> Result<()> {
@@ -181,4 +201,21 @@ fn service(app: &str) -> Json {
 
 pub fn text(value: &Json) -> String {
     value.as_str().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rejection_under_disk_pressure_excuses_a_failed_pod() {
+        for (message, expected) in [
+            ("Pod was rejected: The node had condition: [DiskPressure]. ", true),
+            ("Pod was rejected: The node had condition: [MemoryPressure]. ", false),
+            ("The node was low on resource: ephemeral-storage. ", false),
+        ] {
+            let pod = json!({"status": {"phase": "Failed", "reason": "Evicted", "message": message}});
+            assert_eq!(was_rejected(&pod), expected, "{message}");
+        }
+    }
 }

@@ -71,7 +71,8 @@ async fn all_run(api: &mut Api) -> Result<()> {
         for object in items(api, path).await? {
             let (meta, status) = (&object["metadata"], &object["status"]);
             let stays = meta["deletionTimestamp"].is_null();
-            ensure!(stays && status["phase"] == phase, "{}: {status}", meta["name"]);
+            let is_settled = status["phase"] == phase || recovery::was_rejected(&object);
+            ensure!(stays && is_settled, "{}: {status}", meta["name"]);
         }
     }
     Ok(())

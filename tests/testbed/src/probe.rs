@@ -99,7 +99,9 @@ impl Probe {
         let all = objects::all(&self.nodes, &revision).to_string();
         self.kubectl("apply --server-side --force-conflicts --validate=false -f -", &all)?;
         let pod = eventually("a pod is rolled out", POD_TIMEOUT, || {
-            let pod = self.list(&format!("pods --selector=revision={revision}"))?.pop().context("there is none")?;
+            // A pod that a node has rejected stays beside its replacement.
+            let living = format!("pods --selector=revision={revision} --field-selector=status.phase!=Failed");
+            let pod = self.list(&living)?.pop().context("there is none")?;
             let wanted = self.nodes.last_condition();
             let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
             ensure!(conditions.any(|one| one["type"] == wanted && one["status"] == "True"), "it is not {wanted}");
