@@ -20,6 +20,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
+from processes import cpu_seconds, memory
 from testbed import ADDRESS, Api, Testbed, show_kubelet_its_sysctls, wait
 
 PODS = "/api/v1/pods"
@@ -83,16 +84,6 @@ def delete_pods(kubeconfig):
     for number in range(NAMESPACES):
         Api(kubeconfig).send("DELETE", f"/api/v1/namespaces/tenant-{number}/pods", {})
     wait("the end of the pods", lambda: not json.load(get(kubeconfig, PODS))["items"], 1)
-
-
-def cpu_seconds(pid):
-    """Of the process and of the children that have ended."""
-    fields = open(f"/proc/{pid}/stat").read().rsplit(")", 1)[1].split()
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-
-
-def memory(pid, field):
-    return int(re.search(field + r":\s*(\d+)", open(f"/proc/{pid}/status").read())[1]) / 1024
 
 
 def measure(node, pid, kubeconfig, options):

@@ -8,10 +8,7 @@ One master holds the Services. Each proxy in turn runs on a host of its own, wit
 import argparse
 import concurrent.futures
 import contextlib
-import ctypes
 import itertools
-import os
-import re
 import socket
 import statistics
 import struct
@@ -23,6 +20,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
+from processes import cpu_seconds, in_network, memory
 from testbed import Api, Testbed, wait
 
 SUBNET = "192.0.2"
@@ -30,8 +28,6 @@ MASTER, NODE = f"{SUBNET}.11", f"{SUBNET}.2"
 ENDPOINTS = (f"{SUBNET}.3", f"{SUBNET}.4")
 PORTS = (8001, 8002)
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
-CLONE_NEWNET = 0x40000000
-libc = ctypes.CDLL(None, use_errno=True)
 
 
 def cluster_ip(index):
@@ -65,12 +61,6 @@ def ask(address):
         return int(connection.recv(8))
 
 
-def cpu_seconds(pid):
-    """Of the process and of the children that have ended, such as nft."""
-    fields = open(f"/proc/{pid}/stat").read().rsplit(")", 1)[1].split()
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-
-
 def measure(pid, kubeconfig, options):
     last = options.services - 1
     wait("the first sync", lambda: ask(cluster_ip(last)))
@@ -92,22 +82,9 @@ def measure(pid, kubeconfig, options):
         count += bool(ask(cluster_ip(count % options.services)))
     result["new connections a second"] = count / 3
     result["client's CPU for a connection, µs"] = 1e6 * (time.thread_time() - used) / count
-    status = open(f"/proc/{pid}/status").read()
     for what, field in (("resident memory, MiB", "VmRSS"), ("of that anonymous, MiB", "RssAnon")):
-        result[what] = int(re.search(field + r":\s*(\d+)", status)[1]) / 1024
+        result[what] = memory(pid, field)
     return result
-
-
-def on_new_node(testbed, job):
-    """Runs the job in a thread on a new host. The processes that it starts are there too."""
-    def enter_and_run():
-        with open(testbed.run("host", NODE.split(".")[-1])) as namespace:
-            if libc.setns(namespace.fileno(), CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), "cannot enter the node's network namespace")
-        return job()
-
-    with concurrent.futures.ThreadPoolExecutor(1) as thread:
-        return thread.submit(enter_and_run).result()
 
 
 def main(options):
@@ -136,7 +113,7 @@ def main(options):
                 subprocess.run([xebec, "halt", "--data-dir", data_dir], capture_output=True)
             return result
 
-        for what, value in on_new_node(testbed, job).items():
+        for what, value in in_network(testbed.run("host", NODE.split(".")[-1]), job).items():
             print(f"{name:12}{what:36}{value:10.1f}", flush=True)
 
 

@@ -6,7 +6,6 @@ mod lifecycle;
 mod limits;
 mod model;
 mod plan;
-mod speed;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
