@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Starts and stops the programs of each KUBEBUILDER_ASSETS folder with envtest's flags and polling, and prints time and memory."""
 
 import argparse
@@ -6,12 +6,17 @@ import os
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
+
+from testbed import within
 
 POLL_SECONDS = 0.1
 START_TIMEOUT_SECONDS = 120
@@ -28,18 +33,18 @@ def serving(program: Path, flags: list[str], health: str, certificate: Path) -> 
     tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=certificate))
     client = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
     subprocess.run([program, "--help"], check=True, capture_output=True)
-    deadline = time.monotonic() + START_TIMEOUT_SECONDS
+
+    def responds() -> bool:
+        client.open(health, timeout=START_TIMEOUT_SECONDS).close()
+        return True
+
     with subprocess.Popen([str(program), *flags], stderr=subprocess.DEVNULL) as process:
         try:
-            while True:
-                # envtest's first poll comes before the process has started.
-                time.sleep(POLL_SECONDS)
-                try:
-                    client.open(health, timeout=START_TIMEOUT_SECONDS).close()
-                    break
-                except OSError:
-                    if process.poll() is not None or time.monotonic() > deadline:
-                        raise
+            # envtest's first poll comes before the process has started.
+            time.sleep(POLL_SECONDS)
+            is_up = within(START_TIMEOUT_SECONDS, lambda: process.poll() is not None or responds(), POLL_SECONDS, ignoring=[OSError])
+            if not is_up or process.poll() is not None:
+                sys.exit(f"error: {program} does not serve {health}")
             yield process.pid
         finally:
             process.terminate()

@@ -19,7 +19,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/testbed"))
 
-from testbed import Api, within
+from testbed import Api, wait, within
 
 START_TIMEOUT_SECONDS = 600
 # The cheapest batch of each step counts, since periodic work falls into some of them.
@@ -98,11 +98,13 @@ def connect(server: subprocess.Popen[bytes], directory: Path) -> Client:
 
 def wait_until_idle(pid: int) -> None:
     """What controllers do about a request counts for it."""
-    idle = 0
-    while idle < 5:
+
+    def is_idle() -> bool:
         time.sleep(0.05)
         states = subprocess.check_output(["ps", "-L", "-o", "state=", "-p", str(pid)], text=True)
-        idle = 0 if {"R", "D"} & set(states) else idle + 1
+        return not {"R", "D"} & set(states)
+
+    wait("the server is idle", lambda: all(is_idle() for _ in range(5)), pause=0)
 
 
 def measure(program: Path, directory: Path) -> list[float]:
