@@ -106,8 +106,8 @@ fn node_keeps_dns_without_its_agent_and_restores_its_network_without_a_master() 
     eventually("name and Service are back", TIMEOUT, || {
         sh(&worker, "ip addr show lo | grep -q 10.43.0.10")?;
         contains(&sh(&worker, look_up)?, &address)?;
-        let calls = format!("for i in $(seq 16); do curl -s -m 2 --noproxy '*' http://{address}; done");
-        let answers = sh(&worker, &calls)?;
+        let call = || Curl::on(&worker.host, format!("http://{address}")).timeout_seconds(2).body();
+        let answers = (0..16).map(|_| call()).collect::<Result<String>>()?;
         contains(&answers, "on master").and(contains(&answers, "on worker"))
     })?;
 
