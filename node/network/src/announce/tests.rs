@@ -19,10 +19,18 @@ use crate::testbed::{Namespace, missing};
 const ADDRESSES: [&str; 2] = ["192.0.2.99", "2001:db8::99"];
 const NAMES: [&str; 2] = ["node0", "node1"];
 
-/// The messages of the Events that nodes have recorded.
-static WARNINGS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::new());
+thread_local! {
+    /// The warnings of the nodes that this thread's test has started.
+    static WARNINGS: Arc<Warnings> = Arc::default();
+}
 
-struct Warnings;
+/// The messages of the Events that nodes have recorded.
+#[derive(Default)]
+struct Warnings(parking_lot::Mutex<Vec<String>>);
+
+fn warnings() -> Vec<String> {
+    WARNINGS.with(|warnings| warnings.0.lock().clone())
+}
 
 #[dyn_async::dyn_async]
 impl crate::NodeAgent for Warnings {
@@ -32,7 +40,7 @@ impl crate::NodeAgent for Warnings {
     fn set_dns_redirects(&self, _: Vec<crate::HostPort>) {}
     async fn host_network_port_declared(&self, _: u16) {}
     fn record_warning(&self, _: k8s_openapi::api::core::v1::ObjectReference, _: &'static str, message: String) {
-        WARNINGS.lock().push(message);
+        self.0.lock().push(message);
     }
 }
 
@@ -101,6 +109,7 @@ fn start_agent(
     kill: &CancellationToken,
 ) -> std::thread::JoinHandle<()> {
     let (name, cluster) = name.split_once('@').unwrap_or((name, "cluster"));
+    let agent: Arc<Warnings> = WARNINGS.with(Arc::clone);
     let pool = Pool {
         cluster_uid: watch::channel(Some(cluster.to_owned())).1,
         node_name: name.to_owned(),
@@ -108,7 +117,7 @@ fn start_agent(
         services: services.clone(),
         saved: None,
         node: watch::channel(LocalNode::default()).1,
-        agent: Arc::new(Warnings),
+        agent,
         health: Default::default(),
         routes: watch::channel(None).1,
         balancing: Default::default(),
@@ -255,7 +264,7 @@ async fn hold_until_error(address: &mut VirtualIp) -> super::AnnounceError {
 fn conflicts_are_reported(node: usize) {
     for address in ADDRESSES {
         let expected = format!("{address} is in use by the host with the MAC address 02:00:00:00:00:1{node}");
-        eventually(&expected, || WARNINGS.lock().iter().position(|one| one.starts_with(&expected)));
+        eventually(&expected, || warnings().iter().position(|one| one.starts_with(&expected)));
     }
 }
 
@@ -298,7 +307,7 @@ fn load_balancer_ip_of_another_cluster_is_reported_and_left_to_it_while_its_node
     // Clusters that are set up from the same notes also have the same names.
     let _staging = announce(&nodes[1], "node@staging", &services);
     conflicts_are_reported(0);
-    assert!(WARNINGS.lock().iter().any(|warning| warning.contains("a node of another cluster")));
+    assert!(warnings().iter().any(|warning| warning.contains("a node of another cluster")));
 
     client.ip(&format!("link set {} down", NAMES[0]));
     // Longer than the timeout of an election and all probes.
