@@ -23,6 +23,8 @@ from processes import cpu_seconds, in_network
 from testbed import ADDRESS, Api, Json, Testbed, wait, within
 
 NODE = "agent-1"
+# A Node without an agent. Masters tell nodes only about bound pods, and delete those whose Node does not exist.
+OTHER_NODE = "elsewhere"
 IMAGE = "xebec-example:1"
 MAX_RUNNING_PODS = 110
 # The half of the cluster CIDR that the node's podCIDR is not in.
@@ -68,8 +70,8 @@ class Cluster:
         rank = index // self.namespaces
         metadata = {"name": f"pod-{index}", "labels": {"app": f"app-{rank % APPS}"}}
         container = {"name": "main", "image": IMAGE, "imagePullPolicy": "Never", "command": command(index)}
-        placement = {"nodeName": NODE} if rank == 0 else {"schedulerName": "none"}
-        self.api.send("POST", self.pods(index), {"metadata": metadata, "spec": {"containers": [container], **placement}})
+        spec = {"nodeName": NODE if rank == 0 else OTHER_NODE, "tolerations": [{"operator": "Exists"}], "containers": [container]}
+        self.api.send("POST", self.pods(index), {"metadata": metadata, "spec": spec})
         if rank == 0:
             wait(f"pod-{index} runs", lambda: self.status(index)["phase"] == "Running")
         else:
@@ -174,6 +176,7 @@ def run(testbed: Testbed, options: argparse.Namespace) -> None:
     testbed.up(options.xebec, f"--address={ADDRESS}", "--agents=1", f"--images={images}")
     cluster = Cluster(testbed.kubeconfig(), options.namespaces)
     wait("the node has the image", lambda: IMAGE.encode() in cluster.api.send("GET", f"/api/v1/nodes/{NODE}"))
+    cluster.api.send("POST", "/api/v1/nodes", {"metadata": {"name": OTHER_NODE}})
     with ThreadPoolExecutor(WRITERS) as pool:
         list(pool.map(cluster.create_namespace, range(options.namespaces)))
         list(pool.map(cluster.create_pod, range(options.pods)))
