@@ -18,3 +18,7 @@ pub(crate) fn authentication(reader: Arc<Objects>) -> Authentication {
     let tokens = ServiceAccountTokens::new(config, key, reader.clone());
     Authentication::new(pki.client_trust().expect("trust"), tokens, reader, Default::default())
 }
+
+/// Held by a test that exceeds the limit of evicted watch events, or that needs it not to be exceeded. All tests of a process share that
+/// limit.
+pub(crate) static EVICTED_EVENTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

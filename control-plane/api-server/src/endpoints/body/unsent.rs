@@ -51,6 +51,7 @@ mod tests {
 
     #[tokio::test]
     async fn watch_ends_once_its_users_unsent_copies_exceed_the_share_of_the_budget() {
+        let _alone = crate::testing::EVICTED_EVENTS.lock().await;
         let budget = Box::leak(Box::new(Budget::new(6 * SMALL_BYTES)));
         let user = Unsent { account: Account { budget, holder: 1 }, is_copied: false };
         let copy = || Bytes::from(vec![0; SMALL_BYTES]);

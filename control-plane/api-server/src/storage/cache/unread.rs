@@ -117,6 +117,7 @@ mod tests {
 
     #[test]
     fn unread_watches_of_different_objects_keep_a_bounded_amount_of_events() {
+        let _alone = crate::testing::EVICTED_EVENTS.blocking_lock();
         let value = format!(r#"{{"metadata":{{}},"text":"{}"}}"#, "x".repeat(1 << 20));
         let entry = Entry { key: "/a".into(), value: value.into(), create_revision: 1, mod_revision: 1, lease: 0 };
         let object = Arc::new(CachedObject::new("a".into(), &entry).expect("an object"));
