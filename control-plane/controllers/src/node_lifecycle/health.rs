@@ -64,13 +64,13 @@ impl Heartbeats {
         lease_beat(lease).is_some_and(|said| leases.insert(lease.name().to_owned(), said) != Some(said))
     }
 
-    /// Returns the sorted names of the nodes that have a Lease, and whose last heartbeat is older than `limit`.
-    pub(super) fn silent_for(&self, limit: Duration) -> Vec<String> {
-        let mut names: Vec<String> =
-            self.last.lock().iter().filter(|(_, at)| at.elapsed() > limit).map(|(name, _)| name.clone()).collect();
-        names.retain(|name| self.leases.lock().contains_key(name));
-        names.sort();
-        names
+    /// Returns the sorted names of the nodes whose last heartbeat is older than `limit`, each with that heartbeat's age.
+    pub(super) fn silent_for(&self, limit: Duration) -> Vec<(String, Duration)> {
+        let last = self.last.lock();
+        let silent = last.iter().filter(|(_, at)| at.elapsed() > limit);
+        let mut silent: Vec<_> = silent.map(|(name, at)| (name.clone(), at.elapsed())).collect();
+        silent.sort();
+        silent
     }
 
     pub(super) fn forget(&self, node: &str) {

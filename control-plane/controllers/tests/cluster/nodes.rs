@@ -96,6 +96,20 @@ async fn leader_names_a_silent_node_until_its_term_or_the_grace_period_ends() {
     cluster.stop().await;
 }
 
+#[tokio::test]
+async fn node_with_a_long_lease_is_not_named_between_two_renewals() {
+    let health = Health::default();
+    let cluster = Cluster::start_with(|options| options.health = health.clone()).await;
+    cluster.nodes.add("slow").await;
+    skip(Duration::from_secs(11)).await;
+    cluster.nodes.power_off("slow");
+    let longer = api_client::Patch::Merge(json!({"spec": {"leaseDurationSeconds": 120}}));
+    cluster.client.patch::<Lease>(Some(NODES), "slow", "", &longer).await.expect("patched");
+    skip(Duration::from_secs(30)).await;
+    assert!(health.problems().is_empty(), "{:?}", health.problems());
+    cluster.stop().await;
+}
+
 fn has_taint(node: &Node, effect: &str) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
     taints.any(|taint| taint.effect == effect)
