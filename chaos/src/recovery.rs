@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use crate::check::recovery::RECOVERY_LIMIT;
-use crate::cluster::{Api, Cluster};
+use crate::cluster::{Api, Cluster, Member};
 use crate::history::Recovery;
 use crate::volumes::{IMAGE, asked, databases};
 
@@ -83,7 +83,7 @@ pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result
 async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     create(&mut api, &format!("{OBJECTS}/services"), &service(new)).await?;
-    remove_rejected(&mut api, new).await?;
+    remove_rejected(&mut api, new, &cluster.agents).await?;
     for agent in &cluster.agents {
         let mut pod = pod(new);
         pod["metadata"]["name"] = format!("{new}-{}", agent.name).into();
@@ -105,10 +105,10 @@ async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
 }
 
 /// Deletes the pods of `app` that a node has rejected, so that they are created again, as a controller would do.
-async fn remove_rejected(api: &mut Api, app: &str) -> Result<()> {
+async fn remove_rejected(api: &mut Api, app: &str, agents: &[Member]) -> Result<()> {
     let path = format!("{OBJECTS}/pods?labelSelector=app%3D{app}");
     let list: Json = serde_json::from_slice(&api.get(&path, CALL_LIMIT).await?)?;
-    for pod in list["items"].as_array().context("items")?.iter().filter(|pod| was_rejected(pod)) {
+    for pod in list["items"].as_array().context("items")?.iter().filter(|pod| was_rejected(pod, agents)) {
         let path = format!("{OBJECTS}/pods/{}", text(&pod["metadata"]["name"]));
         api.ok(Method::DELETE, &path, "", CALL_LIMIT).await?;
     }
@@ -117,9 +117,10 @@ async fn remove_rejected(api: &mut Api, app: &str) -> Result<()> {
 
 /// Returns whether a node has rejected the pod because its disk was full. That happens to a pod that is bound before the node is tainted,
 /// and as upstream, the pod then stays Failed.
-pub fn was_rejected(pod: &Json) -> bool {
+pub fn was_rejected(pod: &Json, agents: &[Member]) -> bool {
     let status = &pod["status"];
-    status["phase"] == "Failed"
+    agents.iter().any(|agent| agent.had_full_disk && pod["spec"]["nodeName"] == agent.name)
+        && status["phase"] == "Failed"
         && text(&status["message"]).starts_with("Pod was rejected: The node had condition: [DiskPressure]")
 }
 
@@ -214,8 +215,11 @@ mod tests {
             ("Pod was rejected: The node had condition: [MemoryPressure]. ", false),
             ("The node was low on resource: ephemeral-storage. ", false),
         ] {
-            let pod = json!({"status": {"phase": "Failed", "reason": "Evicted", "message": message}});
-            assert_eq!(was_rejected(&pod), expected, "{message}");
+            let pod = json!({"spec": {"nodeName": "a0"}, "status": {"phase": "Failed", "message": message}});
+            let mut agents = [Member::new("a0".to_owned(), "a0".into())];
+            assert!(!was_rejected(&pod, &agents), "{message}");
+            agents[0].had_full_disk = true;
+            assert_eq!(was_rejected(&pod, &agents), expected, "{message}");
         }
     }
 }

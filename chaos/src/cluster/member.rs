@@ -20,6 +20,8 @@ pub struct Member {
     pub environment: Vec<(String, String)>,
     /// Whether the member has been upgraded to the newer Xebec binary, in a run that has one.
     pub upgraded: bool,
+    /// Whether a fault has ever filled this node's disk.
+    pub had_full_disk: bool,
     process: Option<Process>,
     memory_cap: Option<MemoryCap>,
 }
@@ -32,6 +34,7 @@ impl Member {
             arguments: Vec::new(),
             environment: Vec::new(),
             upgraded: false,
+            had_full_disk: false,
             process: None,
             memory_cap: None,
         }

@@ -19,6 +19,7 @@ const DNS: &str = "xebec-dns";
 const REFILL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn strike(cluster: &mut Cluster, kind: Kind, node: usize, mut random: Random) -> Result<()> {
+    cluster.agents[node].had_full_disk |= matches!(kind, Kind::NodeFullDisk | Kind::NodeFullInodes);
     let host = cluster.agent_host(node);
     let signal = |name, signal| named(cluster, node, name).iter().for_each(|one| one.signal(signal));
     match kind {

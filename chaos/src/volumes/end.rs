@@ -10,7 +10,7 @@ use testbed::until;
 
 use super::objects::{DEPLOYMENTS, STATEFUL_SETS};
 use super::{CALL_LIMIT, VOLUMES, Working, journal, journal_of, read};
-use crate::cluster::{Api, Cluster};
+use crate::cluster::{Api, Cluster, Member};
 use crate::failover::PODS;
 use crate::history::{History, MemberEnd};
 use crate::{baseline, recovery};
@@ -32,7 +32,7 @@ pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<Hist
         ended?;
     }
     let mut api = cluster.api(0)?;
-    let run = until(CONVERGE_LIMIT, async || all_run(&mut api).await).await;
+    let run = until(CONVERGE_LIMIT, async || all_run(&mut api, &cluster.agents).await).await;
     members.push(MemberEnd::of("every pod", run));
     let told = std::fs::read_to_string(journal_of(&journal(cluster)?))?;
 
@@ -58,7 +58,7 @@ async fn items(api: &mut Api, path: &str) -> Result<Vec<Json>> {
 }
 
 /// Checks that every desired pod is running, that every claim is bound, and that no volume exists without a claim.
-async fn all_run(api: &mut Api) -> Result<()> {
+async fn all_run(api: &mut Api, agents: &[Member]) -> Result<()> {
     for path in [STATEFUL_SETS, DEPLOYMENTS] {
         for object in items(api, path).await? {
             let wanted = object["spec"]["replicas"].as_u64();
@@ -71,7 +71,7 @@ async fn all_run(api: &mut Api) -> Result<()> {
         for object in items(api, path).await? {
             let (meta, status) = (&object["metadata"], &object["status"]);
             let stays = meta["deletionTimestamp"].is_null();
-            let is_settled = status["phase"] == phase || recovery::was_rejected(&object);
+            let is_settled = status["phase"] == phase || recovery::was_rejected(&object, agents);
             ensure!(stays && is_settled, "{}: {status}", meta["name"]);
         }
     }
