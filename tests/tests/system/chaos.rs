@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{binary, built, contains, output};
+use tests::{binary, built, contains, output, short_or_long};
 
 /// Runs `chaos COMMAND FLAGS`, and returns its output.
 pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
@@ -106,9 +106,10 @@ fn killing_leaders_loses_no_write_and_revisions_never_go_backwards() -> Result<(
 
 #[test]
 fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
-    let printed = run_chaos("power-loss", &["--points=40", "--transfer-points=8"])?;
-    contains(&printed, "40 losses of power")?;
-    contains(&printed, "8 losses of power of a member")
+    let (points, transfers) = short_or_long((12, 3), (40, 8));
+    let printed = run_chaos("power-loss", &[&format!("--points={points}"), &format!("--transfer-points={transfers}")])?;
+    contains(&printed, &format!("{points} losses of power"))?;
+    contains(&printed, &format!("{transfers} losses of power of a member"))
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
 use serde_json::{Map, Value, json};
-use tests::{Cluster, Kubectl, contains, eventually};
+use tests::{Cluster, Kubectl, contains, eventually, short_or_long};
 
 /// The sample strings that the test tries for a CRD field whose schema requires a pattern.
 const TEXTS: [&str; 5] = ["a", "10m", "https://a.example", "oci://a.example", "@artifact/a"];
@@ -40,7 +40,7 @@ fn crds_from_real_third_party_projects_become_established_and_are_served() -> Re
     }
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
-    for file in &files {
+    for file in files.iter().step_by(short_or_long(3, 1)) {
         let file = file.display();
         // What was applied goes into an annotation, which may have 256 KiB.
         let applied = kubectl.try_run(&format!("apply -f {file}"), "")?;

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Background, Cluster, Kubectl, contains, eventually, kubectls, repository};
+use tests::{Background, Cluster, Kubectl, contains, eventually, kubectls, repository, short_or_long};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -30,7 +30,8 @@ fn example() -> String {
 #[test]
 fn everyday_commands_work_with_every_kubectl_version() -> Result<()> {
     let cluster = Cluster::with_node()?;
-    for program in kubectls() {
+    // The short form takes only the newest.
+    for program in kubectls().into_iter().rev().take(short_or_long(1, usize::MAX)) {
         let kubectl = Kubectl::new(program, cluster.kubeconfig());
         day(&kubectl).with_context(|| format!("with {}", kubectl.program().display()))?;
     }

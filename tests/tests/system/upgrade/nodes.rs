@@ -46,7 +46,7 @@ fn cluster_of(old: PathBuf, network: &Network) -> Result<(Kubectl, [Machine; 3])
 #[test]
 fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
     let [oldest, .., newest] = RELEASES;
-    for &release in short_or_long(&[oldest, newest], &RELEASES) {
+    for &release in short_or_long(&[oldest, newest][..], &RELEASES[..]) {
         let directory = tempfile::tempdir()?;
         let Some(old) = released_at(release, &directory)? else {
             continue;

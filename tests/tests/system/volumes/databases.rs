@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::{Host, Kubectl, Machine, Network, contains, eventually, from_conda, ready_nodes, run, token, xebec};
+use tests::{
+    Host, Kubectl, Machine, Network, contains, eventually, from_conda, ready_nodes, run, short_or_long, token, xebec,
+};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -50,7 +52,7 @@ fn postgres_servers_keep_their_rows_through_container_master_and_node_faults() -
         ask(&cluster.kubectls[0], server, "create table log (line text)")?;
     }
     let mut lines = Vec::new();
-    for (what, harm) in FAULTS {
+    for (what, harm) in FAULTS.into_iter().take(short_or_long(3, FAULTS.len())) {
         lines.push(what);
         for server in SERVERS {
             let insert = format!("insert into log values ($${what}$$)");

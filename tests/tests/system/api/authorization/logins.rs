@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
 use serde_json::{Value, json};
-use tests::{IdentityProvider, eventually_async};
+use tests::{IdentityProvider, eventually_async, short_or_long};
 
 use super::CONCURRENCY;
 use super::account::{Account, Api};
@@ -48,7 +48,7 @@ pub async fn every_login_has_its_permissions_and_no_more(
             ensure!((code == 401) == (method != "GET" || closed.contains(&path)), "anonymous {method} {path}: {code}");
         }
     }
-    stream::iter(forms.iter().enumerate().map(Ok))
+    stream::iter(forms.iter().step_by(short_or_long(5, 1)).enumerate().map(Ok))
         .try_for_each_concurrent(CONCURRENCY, |(turn, form)| check_route(admin, outside, provider, form, turn))
         .await
 }

@@ -31,7 +31,7 @@ fn volume_survives_a_failure_of_every_csi_call() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let mut driver = Driver::start(&kubectl, &[("node-1", cluster.data_dir())])?;
-    for &word in short_or_long(&["fail-late", "crash", "hang-late"], &WORDS) {
+    for &word in short_or_long(&["fail-late", "crash", "hang-late"][..], &WORDS[..]) {
         let grows = EXPANSION_FAULTS.contains(&word);
         let growth = EXPANSION_CALLS.iter().filter(|_| grows);
         for call in CALLS.iter().chain(growth) {
