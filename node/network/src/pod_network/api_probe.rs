@@ -86,7 +86,8 @@ impl Verdict {
             Self::PodNetwork => (
                 format!("pods cannot connect to the Service kubernetes at {target}, although the node can: {error}"),
                 format!(
-                    "let the host's firewall accept packets from {} on {BRIDGE}; `xebec check` prints the commands",
+                    "let the host's firewall accept packets from {} on {BRIDGE}; `xebec check` prints the commands for a firewall \
+                     that drops by default, and `nft list ruleset` shows single rules that drop",
                     subnet.cluster_cidr
                 ),
             ),

@@ -168,8 +168,10 @@ pub(super) fn broken_paths(peers: &[Peer], findings: &Findings) -> Vec<(String, 
         let finding = findings.get(&peer.name).filter(|_| peer.is_ready && peer.is_probed)?;
         if finding.state == State::Broken {
             let tried: Vec<_> = peer.candidates.iter().map(|c| describe(c.path, peer)).collect();
-            let fix =
-                format!("let firewalls pass these, and UDP port {} between addresses of the pod network", probe::PORT);
+            let fix = format!(
+                "let firewalls pass these, and UDP port {} between addresses of the pod network, unless that node is down",
+                probe::PORT
+            );
             return Some((format!("node {} does not answer by {}", peer.name, tried.join(" or ")), fix));
         }
         let fix = "raise the MTU of the network between the nodes, or lower that of their interfaces to match it";
