@@ -5,6 +5,7 @@
 
 mod announce;
 mod dns;
+mod pod_addresses;
 mod policy;
 mod routes;
 mod service_proxy;
@@ -210,9 +211,11 @@ impl Shared {
         let run = |config: Config| async move {
             let network = NetworkConfig::new(&config, node.pod_cidrs.clone());
             let mtu = |observed: &_| crate::routes::pod_mtu(&config, observed);
+            let (health, gate) = (&self.network.health, &self.network.policy_gate);
             tokio::select! {
                 ended = pod_network::run(&network, &mtu, check) => ended,
                 () = self.probe_api(&network) => Ok(()),
+                () = pod_addresses::report(health, gate, &network.pod_cidrs, &network.cluster_cidrs) => Ok(()),
             }
         };
         Ok(self.service_cidrs.follow(run).await?)

@@ -100,6 +100,16 @@ impl PolicyGate {
         });
     }
 
+    /// Calls `visit` with the registered pods, at once and after each change. Never returns.
+    pub(crate) async fn follow_pods(&self, visit: impl Fn(&[Arc<Pod>])) {
+        let mut own = self.own.subscribe();
+        own.mark_changed();
+        while own.changed().await.is_ok() {
+            let pods = own.borrow_and_update().newest_last();
+            visit(&pods);
+        }
+    }
+
     /// Waits until the kernel has the NetworkPolicy rules for the pod `uid`, with the labels and addresses that were last registered for
     /// it. Returns at once for a pod that was never registered.
     pub async fn wait(&self, uid: &str) -> Result<(), NotEnforced> {
