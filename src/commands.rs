@@ -36,7 +36,7 @@ pub use run::ExitStatus;
 /// Runs the `xebec` subcommand that `cli` selects, and returns when it has finished.
 pub fn run(cli: Cli) -> Result<()> {
     // The only provider in this process; installing it can only fail if it is there already.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let _ = tls_verify::provider().install_default();
     if let Command::Server(_) | Command::Agent(_) | Command::Store(_) | Command::Witness(_) = cli.command {
         process::raise_file_limit();
         process::lower_oom_score();

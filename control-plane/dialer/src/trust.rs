@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::aws_lc_rs;
 use rustls::{CertificateError, ClientConfig};
 use tls_verify::{CaBundleError, CaVerifier, SkipVerify};
 
@@ -26,7 +25,7 @@ pub fn client_tls(
     trust: Trust<'_>,
     identity: Option<Arc<dyn ResolvesClientCert>>,
 ) -> Result<ClientConfig, CaBundleError> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(tls_verify::provider());
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::SkipVerify => Arc::new(SkipVerify::certificate()),
         Trust::Bundle(bundle) => Arc::new(CaVerifier::new(bundle)?),

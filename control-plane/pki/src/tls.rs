@@ -66,7 +66,7 @@ pub(super) fn client_config(
     roots: &ReloadableCaVerifier,
     identity: &LiveCertificate,
 ) -> Result<Arc<ClientConfig>, PkiError> {
-    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(tls_verify::provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(roots.clone()))
@@ -92,7 +92,7 @@ pub(super) fn server_config(
         TlsVersion::Tls12 => vec![&TLS13, &TLS12],
         TlsVersion::Tls13 => vec![&TLS13],
     };
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(tls_verify::provider());
     let verifier = RequestClientCert::new(hints.into_iter().map(DistinguishedName::from).collect());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)?
@@ -107,7 +107,7 @@ pub(super) fn mutual_server_config(
     serving: &LiveCertificate,
     ca: &CertificateDer<'_>,
 ) -> Result<Arc<ServerConfig>, PkiError> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(tls_verify::provider());
     let verifier = RequireClientCert::new(TrustedCas::new([ca.clone()]).at_any_time());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

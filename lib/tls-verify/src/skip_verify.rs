@@ -31,7 +31,7 @@ impl SkipVerify {
 
     /// Builds a TLS client configuration that uses this verifier and presents no client certificate.
     pub fn client_config(self) -> ClientConfig {
-        ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        ClientConfig::builder_with_provider(Arc::new(crate::provider()))
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default versions")
             .dangerous()

@@ -53,7 +53,7 @@ fn private_key(pem: &Pem) -> Result<PrivateKeyDer<'static>, AgentError> {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    Arc::new(tls_verify::provider())
 }
 
 fn master_verifier(ca: &Pem) -> Result<master::MasterVerifier, AgentError> {

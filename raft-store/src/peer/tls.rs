@@ -124,7 +124,7 @@ impl PeerTls {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    Arc::new(tls_verify::provider())
 }
 
 #[async_trait]
