@@ -114,7 +114,7 @@ impl State {
         let meet = |rule: &'a Rule| RuleMatch {
             rule,
             peer: rule.peers.iter().any(|peer| self.includes(peer, other)),
-            port: rule.ports.is_empty() || rule.ports.iter().any(|port| port.has(connection)),
+            port: rule.has_port_of(connection),
         };
         let findings = self.policies_of(pod).filter_map(|policy| {
             let rules = policy.rules(direction)?.iter().map(meet).collect();
@@ -129,6 +129,12 @@ impl State {
             Peer::Any | Peer::Block { .. } if !is_dns => peer.contains(endpoint.ip),
             _ => endpoint.pod.is_some_and(|pod| self.peer_selects(peer, pod)),
         }
+    }
+}
+
+impl Rule {
+    pub(crate) fn has_port_of(&self, connection: &Connection<'_>) -> bool {
+        self.ports.is_empty() || self.ports.iter().any(|port| port.has(connection))
     }
 }
 

@@ -6,6 +6,7 @@
 //! Upstream: `staging/src/k8s.io/api/networking/v1/types.go`.
 
 mod budget;
+mod cluster_dns;
 mod explain;
 mod pod;
 mod policy;

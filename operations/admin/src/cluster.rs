@@ -6,8 +6,10 @@ mod locate;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use cluster_settings::ClusterSettings;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::config::KubeConfigOptions;
-use kube::{Client, Config};
+use kube::{Api, Client, Config};
 
 pub use failover::{Connection, record_masters};
 pub use locate::SHARED;
@@ -87,4 +89,11 @@ impl ClusterAccess {
         let ca = ca.with_context(|| format!("{} contains no CA", self.path().display()))?;
         node::key_hash(&ca).map_err(anyhow::Error::msg)
     }
+}
+
+/// Returns the cluster's settings, or `None` if the caller may not read them.
+pub(crate) async fn settings(client: &Client) -> Option<ClusterSettings> {
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
+    let data = maps.get("xebec-config").await.ok().and_then(|map| map.data);
+    ClusterSettings::try_from(data?).ok()
 }

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster_settings::ClusterSettings;
 use k8s_openapi::api::core::v1::{self as core, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use network_policy::{Budget, Connection, Endpoint, Key, Pod, Protocol, State, Update};
 
-use crate::cluster::ClusterAccess;
+use crate::cluster::{ClusterAccess, settings};
 
 /// The options of `xebec explain-connection`: the cluster, and the network connection that is checked against its NetworkPolicies.
 pub struct Options {
@@ -73,13 +72,6 @@ pub async fn run(args: Options) -> Result<()> {
     ensure!(!verdicts.is_empty(), "the two ends have no IP family in common");
     ensure!(!verdicts.contains(&false), "the connection is denied");
     Ok(())
-}
-
-/// Returns the cluster's settings, or `None` if the caller may not read them.
-async fn settings(client: &Client) -> Option<ClusterSettings> {
-    let maps: Api<core::ConfigMap> = Api::namespaced(client.clone(), "kube-system");
-    let data = maps.get("xebec-config").await.ok().and_then(|map| map.data);
-    ClusterSettings::try_from(data?).ok()
 }
 
 async fn resolve(client: &Client, target: &Target) -> Result<End> {

@@ -3,6 +3,7 @@
 //! It is needed most when the cluster is broken, so every source is queried independently, and a source that fails is shown as a problem.
 
 mod backup;
+mod dns;
 mod local;
 mod masters;
 mod nodes;
@@ -109,6 +110,8 @@ pub async fn show(cluster: &ClusterAccess, output: Output) -> Result<()> {
     let (mut status, client) = Status::gather(cluster).await?;
     if let Some(client) = client.filter(|_| status.api.ready) {
         workloads::add(&mut status, &client).await;
+        let note = status.unless_failed("NetworkPolicies", in_time(dns::note(&client)).await);
+        status.notes.extend(note.flatten());
     }
     match output {
         Output::Text => println!("{}", status.text()),

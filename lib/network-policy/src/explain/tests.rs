@@ -157,3 +157,20 @@ fn addresses_of_finished_pods_and_host_network_pods_are_ignored_for_network_poli
         assert!(record(pod).ips.is_empty(), "{field}");
     }
 }
+
+#[test]
+fn policy_needs_dns_pods_if_only_a_selector_allows_the_cluster_dns() {
+    let rule = |to: Value, port: u16| json!({"egress": [{"to": to, "ports": [{"protocol": "UDP", "port": port}]}]});
+    let pods = |name: &str| json!([{"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": name}}}]);
+    let usual = || rule(pods("kube-dns"), 53);
+    for (specs, expected) in [
+        (vec![usual()], 1),
+        (vec![usual(), rule(json!([]), 123)], 1),
+        (vec![usual(), rule(json!([]), 53)], 0),
+        (vec![rule(pods("kube-dns"), 9153)], 0),
+        (vec![rule(pods("pi-hole"), 53)], 0),
+        (vec![json!({"policyTypes": ["Egress"]})], 0),
+    ] {
+        assert_eq!(cluster(&specs).policies_that_need_dns_pods(DNS.parse().unwrap()).len(), expected, "{specs:?}");
+    }
+}

@@ -2,6 +2,7 @@
 //! CoreDNS. Needs root.
 
 mod alone;
+mod policies;
 
 use std::path::Path;
 use std::time::Duration;
