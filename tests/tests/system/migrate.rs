@@ -76,6 +76,14 @@ spec:
   - name: data
     ephemeral: {volumeClaimTemplate: {spec: {storageClassName: local-path, accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}}}
 ";
+const CILIUM: &str = "
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: cilium, labels: {k8s-app: cilium}}
+spec:
+  selector: {matchLabels: {k8s-app: cilium}}
+  template: {metadata: {labels: {k8s-app: cilium}}, spec: {nodeSelector: {a: b}, containers: [{name: main, image: none}]}}
+";
 const OLD_OBJECTS: &str = r#"
 apiVersion: v1
 kind: List
@@ -145,5 +153,7 @@ fn claims_of_the_local_path_class_work_and_the_old_k3s_addons_can_be_retired() -
     shows("top nodes", "node-1")?;
     contains(&retire(&["--apply"])?.ok()?, "nothing to retire")?;
     kubectl.run(&format!("apply -f {}/retired-coredns.json", cluster.data_dir().display()))?;
+    kubectl.run_with("create -f -", CILIUM)?;
+    contains(&retire(&["--apply", "--skip-unsupported"])?.ok()?, "policies that cilium enforces")?;
     contains(&workloads()?, "coredns")
 }

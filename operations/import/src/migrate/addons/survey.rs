@@ -13,6 +13,9 @@ use super::actions::{Action, Api, KUBE_PROXY};
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 const LOCAL_PATH: &str = "/apis/storage.k8s.io/v1/storageclasses/local-path";
+/// The DaemonSets of the CNI providers that enforce policies.
+const POLICY_PROVIDERS: &str =
+    "/apis/apps/v1/daemonsets?labelSelector=k8s-app+in+(cilium,calico-node,canal,kube-router)";
 const DNS_SERVICE: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 const DNS_SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices";
 const RANCHER: &str = "rancher.io/local-path";
@@ -138,6 +141,13 @@ impl Retirement {
     async fn coredns(&mut self, api: &Api, settings: &ClusterSettings) -> Result<()> {
         let workload = deployment("kube-system", "coredns");
         if api.get(&workload).await?.is_null() {
+            return Ok(());
+        }
+        if let Some(provider) = api.list(POLICY_PROVIDERS).await?.first() {
+            self.notes.push(format!(
+                "it stays, because policies that {} enforces allow DNS by CoreDNS's pods",
+                provider.name()
+            ));
             return Ok(());
         }
         let config = api.get(&format!("{CONFIG_MAPS}/coredns")).await?;
