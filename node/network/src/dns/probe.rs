@@ -1,5 +1,6 @@
 //! Asks the cluster DNS as a pod would, to see whether it responds.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -17,8 +18,29 @@ const ATTEMPTS: u32 = 4;
 pub(super) enum ProbeError {
     #[error("the node does not have the address {}: {source}", address.ip())]
     NoAddress { address: SocketAddr, source: std::io::Error },
+    #[error("the node rejects or redirects queries to {address}: {source}")]
+    Diverted { address: SocketAddr, source: std::io::Error },
     #[error("no response from {0} within {limit:?}", limit = PROBE_TIMEOUT * ATTEMPTS)]
     Silent(SocketAddr),
+}
+
+impl ProbeError {
+    fn of_socket(address: SocketAddr, source: std::io::Error) -> Self {
+        match source.kind() {
+            // The address is there, but a route or an eBPF program has failed the `connect`.
+            ErrorKind::InvalidInput | ErrorKind::PermissionDenied => Self::Diverted { address, source },
+            _ => Self::NoAddress { address, source },
+        }
+    }
+
+    pub(super) fn fix(&self) -> &'static str {
+        match self {
+            Self::Diverted { .. } => {
+                "if a pod has `hostPort: 53`, give it a hostIP, or use `--disable coredns` and run CoreDNS's pods"
+            }
+            Self::NoAddress { .. } | Self::Silent(_) => "see the check pod-network, and whether the Node has a podCIDR",
+        }
+    }
 }
 
 /// Opens a UDP socket for probing the cluster DNS at `server`, with the same IP address as its source. It fails while that address is not
@@ -45,7 +67,7 @@ async fn ask(socket: &tokio::net::UdpSocket, query: &[u8]) -> std::io::Result<us
 pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeError> {
     let open = |source: IpAddr| {
         let socket = connect_from(source, address).and_then(tokio::net::UdpSocket::from_std);
-        socket.map_err(|source| ProbeError::NoAddress { address, source })
+        socket.map_err(|source| ProbeError::of_socket(address, source))
     };
     let own = open(address.ip())?;
     let loopback = open(crate::IpFamily::of(address.ip()).loopback())?;
@@ -62,6 +84,18 @@ pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeE
         sleep_until(deadline).await;
     }
     // The address may have gone meanwhile.
-    connect(address).map_err(|source| ProbeError::NoAddress { address, source })?;
+    connect(address).map_err(|source| ProbeError::of_socket(address, source))?;
     Err(ProbeError::Silent(address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn rejected_connect_is_not_reported_as_a_missing_address() {
+        // The kernel lets a socket bind to the broadcast address of loopback, but not connect to it.
+        let error = probe("127.255.255.255:53".parse().unwrap(), &Name::root()).await.unwrap_err();
+        assert!(matches!(error, ProbeError::Diverted { .. }), "{error}");
+    }
 }

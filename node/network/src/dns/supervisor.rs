@@ -262,7 +262,7 @@ impl Supervisor {
                 Err(_) if begun.elapsed() < 2 * PROBE_PERIOD => {}
                 Err(error) => {
                     self.failing.lock().insert(address);
-                    let fix = "see the check pod-network, and whether the Node has a podCIDR";
+                    let fix = error.fix();
                     sources.check.fail_with_fix(error, fix);
                 }
             }
