@@ -80,6 +80,11 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             service.role
         );
     }
+    if service != Service::WITNESS {
+        println!(
+            "If a CNI provider such as Cilium ran here, reboot: its devices, rules and eBPF programs are still in place."
+        );
+    }
     Ok(())
 }
 

@@ -104,7 +104,7 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
     first.give(&packages.file("*.deb")?)?;
     upgrade::there_and_back(&mut reader, &packages, [first, second, node])?;
 
-    node.run("xebec uninstall --purge")?;
+    contains(&node.run("xebec uninstall --purge")?, "reboot")?;
     contains(&reader.follow(second, README, "Remove")?, "has left its cluster")?;
     data_outlive_the_package(&mut reader, first)?;
     reader.follow(first, README, "Remove")?;
