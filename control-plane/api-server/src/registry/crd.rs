@@ -7,6 +7,7 @@
 
 mod defaulting;
 mod info;
+mod reverse_patch;
 mod state;
 mod view;
 

@@ -7,7 +7,7 @@ use fake_servers::HookServer;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
-use super::custom::define;
+use super::custom::{CRDS, define};
 use super::refused;
 use super::server::{Server, start};
 
@@ -243,5 +243,23 @@ async fn timeout_parameter_is_validated_and_ends_a_request_that_waits_for_conver
     for timeout in ["", "0", "-1s", "2h"] {
         let list = server.get(&format!("{NEW}?timeout={timeout}")).await;
         assert_eq!(list.expect("a list")["items"], json!([]));
+    }
+}
+
+/// Some operators add their conversion webhook to the CRD only when they start.
+#[tokio::test]
+async fn conversion_webhook_that_is_added_after_the_storage_version_changed_gets_the_stored_objects() {
+    let (server, webhook) = (start().await, converter(Arc::default()).await);
+    let last = crates(&webhook);
+    let mut first = last.clone();
+    first["spec"]["conversion"] = json!({"strategy": "None"});
+    let second = first.clone();
+    first["spec"]["versions"][0]["storage"] = true.into();
+    first["spec"]["versions"][1]["storage"] = false.into();
+    define(&server, &first).await;
+    create(&server, OLD, "a", 7).await;
+    for (crd, spec) in [(second, json!({})), (last, json!({"amount": 7}))] {
+        server.merge(&format!("{CRDS}/crates.example.com"), &crd).await.expect("changed");
+        assert_eq!(server.get(&format!("{NEW}/a")).await.expect("an object")["spec"], spec);
     }
 }

@@ -450,3 +450,22 @@ async fn crd_deletion_begun_by_a_failed_server_finishes_although_its_objects_kee
         }
     }
 }
+
+#[tokio::test]
+async fn reverted_crd_change_leaves_no_trace_in_objects_that_were_not_written_meanwhile() {
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    let created = server.post(GADGETS, &gadget("a", json!({"extra": "x"}))).await.expect("created");
+    let mut mistake = gadgets();
+    let fields = &mut mistake["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"];
+    fields.as_object_mut().expect("a schema").remove("extra");
+    fields["color"]["default"] = "red".into();
+    let (crd, path) = (format!("{CRDS}/gadgets.example.com"), format!("{GADGETS}/a"));
+    server.merge(&crd, &mistake).await.expect("changed");
+    assert_eq!(server.get(&path).await.expect("an object")["spec"], json!({"size": 3, "color": "red"}));
+
+    server.merge(&crd, &gadgets()).await.expect("reverted");
+    assert_eq!(server.get(&path).await.expect("an object")["spec"], created["spec"]);
+    let written = server.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.expect("patched");
+    assert_eq!(written["spec"], created["spec"]);
+}

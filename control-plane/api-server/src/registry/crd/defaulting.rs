@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use api_machinery::ObjectMutExt;
+use api_machinery::{ObjectMutExt, parse_stored, scan};
 use structural::{Conversion, Version};
 
-use super::CrdInfo;
+use super::{CrdInfo, reverse_patch};
 use crate::registry::conversion::convert_to;
 use crate::storage::cache::{CachedObject, GrowthBudget, Presentation};
 use crate::storage::store::Revision;
@@ -41,12 +41,30 @@ impl Presentation for CurrentSchema {
         if object.revision >= self.since {
             return None;
         }
+        // An earlier schema may have pruned what this one keeps.
+        let reverted = as_stored(object);
+        let stored = reverted.as_deref().unwrap_or(object);
         // What a webhook has to convert stays as it is until somebody asks for it.
-        if self.has_webhook && object.field("apiVersion").as_deref() != Some(&self.version.api_version) {
-            return None;
+        if self.has_webhook && !is_stored_in(&self.version, stored) {
+            return reverted;
         }
-        with_defaults(&self.version, object, budget)
+        let shown = with_defaults(&self.version, stored, budget);
+        shown.or(reverted).filter(|shown| shown.json() != object.json())
     }
+}
+
+/// Returns whether both the cache and the store have the object in `version`.
+pub(super) fn is_stored_in(version: &Version, object: &CachedObject) -> bool {
+    object.field("apiVersion").as_deref() == Some(&version.api_version)
+        && object.reverse_patch.as_deref().is_none_or(|patch| scan::find(patch, &["apiVersion"]).is_none())
+}
+
+/// Returns the object as the store has it, or `None` if no schema has changed it.
+fn as_stored(object: &CachedObject) -> Option<Arc<CachedObject>> {
+    let patch = parse_stored(object.reverse_patch.as_deref()?).unwrap_or_default();
+    let mut value = object.parse();
+    reverse_patch::apply(&mut value, patch);
+    CachedObject::new(object.key.clone(), &object.rewritten(value)).map(Arc::new)
 }
 
 /// Returns a copy of the custom resource `object` with the defaults and the pruning of `version`, or `None` if they change nothing.
@@ -66,7 +84,9 @@ pub(crate) fn with_defaults(
     if new == old {
         return None;
     }
-    let new = CachedObject::new(object.key.clone(), &object.rewritten(new))?;
+    let patch = reverse_patch::between(&new, old).to_string();
+    let mut new = CachedObject::new(object.key.clone(), &object.rewritten(new))?;
+    new.reverse_patch = Some(patch.into_bytes().into_boxed_slice());
     let added_bytes = new.json_len().saturating_sub(object.json_len());
     if (1..=added_bytes).contains(&budget.0) {
         tracing::warn!(

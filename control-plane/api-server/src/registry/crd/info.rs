@@ -93,10 +93,8 @@ impl CrdInfo {
     /// Returns whether all objects of this CRD are stored in the API version `stored`. It checks the cached objects as well as the CRD's
     /// `status.storedVersions`, because an old version may have been removed from that list too early.
     fn holds_only(&self, stored: &Version, spec: &Value) -> bool {
-        let is_in_version =
-            |object: &Arc<CachedObject>| object.field("apiVersion").as_deref() == Some(&stored.api_version);
         spec.list(&["status", "storedVersions"]).len() <= 1
-            && self.cache.all(&Scope::everything()).iter().all(is_in_version)
+            && self.cache.all(&Scope::everything()).iter().all(|object| super::defaulting::is_stored_in(stored, object))
     }
 
     fn resource(

@@ -46,6 +46,8 @@ pub(crate) struct CachedObject {
     /// The offset in the object's JSON at which the remaining fields start, after the leading fields `kind` and `apiVersion`.
     untyped_at: u32,
     pub revision: Revision,
+    /// The JSON of the patch that leads back to the stored object, if a CRD's newer schema has changed this copy.
+    pub reverse_patch: Option<Box<[u8]>>,
     labels: OnceLock<Box<[Label]>>,
     /// The byte range in the object's JSON, `text`, that holds the raw value of `spec.nodeName` ([`NODE_FIELD`]). It is empty if the object
     /// lacks that field.
@@ -67,6 +69,7 @@ impl CachedObject {
             packed: None,
             version_at,
             revision: entry.mod_revision,
+            reverse_patch: None,
             labels: OnceLock::new(),
             node_at: OnceLock::new(),
             fields: OnceLock::new(),
