@@ -302,17 +302,31 @@ fn delete_options_of(body: &Value) -> Result<DeleteOptions, Status> {
     if !body.is_object() {
         return Err(Status::bad_request("the body of a delete must be a DeleteOptions object"));
     }
-    let values: Vec<String> =
-        body["dryRun"].as_array().into_iter().flatten().map(|v| v.as_str().unwrap_or_default().to_owned()).collect();
+    let texts = |value: &Value| -> Option<Vec<String>> { value.as_array()?.iter().map(text).collect() };
+    let values = delete_option(body, "dryRun", texts)?.unwrap_or_default();
+    delete_option(body, "preconditions", Value::as_object)?;
     Ok(DeleteOptions {
-        grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
-        uid: text(&body["preconditions"]["uid"]),
-        resource_version: text(&body["preconditions"]["resourceVersion"]),
-        orphan_dependents: body["orphanDependents"].as_bool(),
-        propagation_policy: text(&body["propagationPolicy"]),
+        grace_period_seconds: delete_option(body, "gracePeriodSeconds", Value::as_i64)?,
+        uid: delete_option(&body["preconditions"], "uid", text)?,
+        resource_version: delete_option(&body["preconditions"], "resourceVersion", text)?,
+        orphan_dependents: delete_option(body, "orphanDependents", Value::as_bool)?,
+        propagation_policy: delete_option(body, "propagationPolicy", text)?,
         dry_run: dry_run(&values, "DeleteOptions")?,
-        ignores_read_errors: body[IGNORE_READ_ERRORS] == true,
+        ignores_read_errors: delete_option(body, IGNORE_READ_ERRORS, Value::as_bool)?.unwrap_or_default(),
     })
+}
+
+/// Reads an optional field. A value of the wrong type is an error, because without it more would be deleted than the client wants.
+fn delete_option<'v, T>(
+    parent: &'v Value,
+    name: &str,
+    read: impl FnOnce(&'v Value) -> Option<T>,
+) -> Result<Option<T>, Status> {
+    let wrong_type = || Status::bad_request(format!("the field {name} of DeleteOptions has the wrong type"));
+    match &parent[name] {
+        Value::Null => Ok(None),
+        value => read(value).map(Some).ok_or_else(wrong_type),
+    }
 }
 
 fn check_propagation(options: &DeleteOptions) -> Result<(), Status> {
@@ -355,6 +369,24 @@ mod tests {
         );
         check("sendInitialEvents=true&resourceVersionMatch=NotOlderThan", true, "");
         check("limit=x", false, "strconv.ParseInt: parsing \"x\": invalid syntax");
+    }
+
+    #[test]
+    fn delete_option_of_the_wrong_type_is_rejected() {
+        let query = Query::parse("").expect("query");
+        for text in [
+            r#"{"dryRun": "All"}"#,
+            r#"{"dryRun": true}"#,
+            r#"{"gracePeriodSeconds": "600"}"#,
+            r#"{"orphanDependents": "true"}"#,
+            r#"{"propagationPolicy": ["Orphan"]}"#,
+            r#"{"preconditions": "u"}"#,
+            r#"{"preconditions": {"resourceVersion": 1}}"#,
+        ] {
+            let body: Value = serde_json::from_str(text).expect("JSON");
+            let rejection = delete_options(Some(&body), &query, Features::NEWEST).err();
+            assert_eq!(rejection.map(|status| status.code), Some(400), "{text}");
+        }
     }
 
     #[test]
