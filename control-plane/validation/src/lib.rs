@@ -124,7 +124,7 @@ pub trait RestStrategy: Send + Sync {
     /// client, after the schema's own defaults.
     fn default(&self, _object: &mut Value) {}
 
-    /// Gives a new object without labels those that it inherits, so that its creator owns them, and returns whether it did. The caller
+    /// Gives a new object without labels those that it inherits, for field management and admission, and returns whether it did. The caller
     /// must remove them again, because [`RestStrategy::prepare_create`] treats an object with labels of its own differently.
     fn inherit_labels(&self, _object: &mut Value) -> bool {
         false

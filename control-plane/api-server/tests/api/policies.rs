@@ -332,3 +332,20 @@ async fn writes_give_the_same_result_whether_or_not_a_policy_reads_their_managed
         assert_eq!(parsed, unparsed);
     }
 }
+
+#[tokio::test]
+async fn mutating_admission_sees_the_labels_that_a_job_takes_from_its_template() {
+    let cluster = Cluster::start().await;
+    let expression = "[JSONPatch{op: 'add', path: '/metadata/labels/team', value: 'red'}]";
+    let spec = json!({
+        "matchConstraints": constraints("batch", "jobs"), "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}],
+    });
+    let binding = json!({"matchResources": {"objectSelector": {"matchLabels": {"app": "a"}}}});
+    enforce(&cluster, "mutating", "team", spec, binding).await;
+    let mut template = json!({"metadata": {"labels": {"app": "a"}}, "spec": pod("p")["spec"]});
+    template["spec"]["restartPolicy"] = "Never".into();
+    let job = json!({"metadata": {"name": "j"}, "spec": {"template": template}});
+    let created = cluster.post("/apis/batch/v1/namespaces/default/jobs", &job).await;
+    assert_eq!(created["metadata"]["labels"], json!({"app": "a", "team": "red"}));
+}

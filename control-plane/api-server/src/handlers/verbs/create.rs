@@ -79,12 +79,16 @@ async fn admit(
 ) -> Result<Bytes, Status> {
     prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
     attributes.name = object.name().to_owned();
+    let inherited = resource.strategy().inherit_labels(&mut object).then(|| object["metadata"]["labels"].clone());
     attributes.object = Some(object);
     if resource.is("", "namespaces") {
         attributes.namespace = attributes.name.clone();
     }
     core.admit(&mut attributes).await?;
     let mut object = attributes.object.take().unwrap_or_default();
+    if inherited.is_some_and(|labels| labels == object["metadata"]["labels"]) {
+        object.remove_field(&["metadata", "labels"]);
+    }
     // Who changed it may have put anything there.
     prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
     let base = generated_base(&object);
