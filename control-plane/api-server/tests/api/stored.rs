@@ -157,3 +157,17 @@ async fn managers_that_a_client_writes_to_an_object_without_managers_are_stored(
     let stored = server.get(&path).await.expect("it exists");
     assert_eq!(stored["metadata"]["managedFields"][0]["manager"], "repair", "{stored}");
 }
+
+#[tokio::test]
+async fn binding_or_eviction_that_names_another_namespace_is_rejected() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let server = start().await;
+    server.post(PODS, &pod("p")).await.expect("create");
+    let metadata = json!({"name": "p", "namespace": "other"});
+    for (part, body) in [
+        ("binding", json!({"metadata": metadata, "target": {"name": "n"}})),
+        ("eviction", json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata})),
+    ] {
+        assert_eq!(server.post(&format!("{PODS}/p/{part}"), &body).await.expect_err(part).code, 400);
+    }
+}

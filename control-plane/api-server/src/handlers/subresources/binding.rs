@@ -15,7 +15,7 @@ use crate::endpoints::{Context, Response};
 use crate::handlers::preconditions::{self, Field};
 use crate::handlers::verbs::UpdatePath;
 use crate::handlers::{Core, admission_chain, verbs, virtual_resources};
-use crate::registry::{Resource, conditions};
+use crate::registry::{Resource, conditions, prepare};
 
 const EXPECTED: Expected<'static> = Expected { api_version: "v1", kind: "Binding" };
 
@@ -42,7 +42,8 @@ pub(crate) async fn bind(core: &Core, cx: &Context, body: RequestBody) -> Result
     assign(core, &of_pod, &pods, binding).await
 }
 
-async fn assign(core: &Core, cx: &Context, resource: &Resource, binding: Value) -> Result<Response, Status> {
+async fn assign(core: &Core, cx: &Context, resource: &Resource, mut binding: Value) -> Result<Response, Status> {
+    prepare::ensure_namespace(resource, &cx.info.namespace, &mut binding)?;
     let dry_run = cx.query.dry_run("CreateOptions")?;
     let (operation, object) = (Operation::Create, Some(binding));
     let mut attributes = admission_chain::attributes(cx, resource, operation, object, None, dry_run);

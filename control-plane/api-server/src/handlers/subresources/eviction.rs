@@ -16,7 +16,7 @@ use crate::endpoints::{Context, Response, decoding};
 use crate::handlers::verbs::UpdatePath;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, preconditions, verbs, virtual_resources, write};
-use crate::registry::{Resource, conditions};
+use crate::registry::{Resource, conditions, prepare};
 use crate::storage::cache::CachedObject;
 use crate::storage::codec;
 use crate::storage::scope::Scope;
@@ -37,6 +37,7 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: Re
     }
     decoding::check_kind(&mut eviction, &EXPECTED, cx.features)?;
     virtual_resources::typed(&EXPECTED, &mut eviction, cx.features)?;
+    prepare::ensure_namespace(resource, &cx.info.namespace, &mut eviction)?;
     // Bad input is rejected before any webhook is called.
     let dry_run = dry_run | options_of(cx, &eviction)?.dry_run;
     let (operation, eviction) = (Operation::Create, Some(eviction));
