@@ -30,6 +30,7 @@ use node_runtime::container_runtime::Runtime;
 use node_runtime::cri::runtime_features;
 use node_server::healthz::serve_healthz;
 use node_server::server;
+use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
 use crate::enroll::{ClusterSettings, Enrolled};
@@ -50,6 +51,8 @@ pub fn run(
     enrolled: Option<Enrolled>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), AgentError>> {
+    // containerd inherits the umask. A stricter one would close volumes and each container's root directory to users other than root.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
     Box::pin(async move {
         let stop = shutdown.child_token();
         let _guard = stop.clone().drop_guard();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes};
+use tests::{Kubectl, Machine, Network, Process, binary, contains, eventually, ready_nodes};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -110,12 +110,21 @@ fn becomes(kubectl: &Kubectl, pod: &str, path: &str, wanted: &str) -> Result<()>
     })
 }
 
+/// Starts the machine as root's shell on a hardened host does. Pods that do not run as root must work all the same.
+fn spawn_with_strict_umask(machine: &mut Machine) -> Result<()> {
+    let mut command = machine.host.command("sh");
+    command.args(["-c", r#"umask 077 && exec "$@""#, "sh"]).arg(&machine.program).args(&machine.arguments);
+    machine.process = Some(Process::start(&mut command, &machine.log())?);
+    Ok(())
+}
+
 #[test]
 fn typical_helm_chart_pods_start_or_are_rejected_with_the_same_message_as_in_kubernetes() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     let flags = [format!("--advertise-address={}", host.address)];
-    let mut master = Machine::start(host, "server", "node", &flags)?;
+    let mut master = Machine::prepare(binary()?, host, "server", "node", &flags)?;
+    spawn_with_strict_umask(&mut master)?;
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     eventually("pods can be made", WAIT_TIMEOUT, || kubectl.run("get serviceaccount default"))?;
