@@ -2,4 +2,5 @@
 
 pub mod atomic_file;
 pub mod disk_space;
+pub mod placeholder;
 pub mod text_file;

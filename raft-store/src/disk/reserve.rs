@@ -7,15 +7,16 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use file_util::disk_space::DiskSpace;
+use file_util::placeholder;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use crate::data_dir::{BALLAST, DataDir};
-use crate::log::preallocate;
 use crate::{limits, threads};
 
 /// Returns the directory of the reserve's empty files, for the log in `log`.
@@ -62,6 +63,7 @@ pub struct Reserve {
     inodes: PathBuf,
     /// Whether all of those files are known to have blocks. Those of a copy, or of version 0.5, have none.
     have_blocks: AtomicBool,
+    is_ballast_checked: AtomicBool,
 }
 
 impl Reserve {
@@ -71,6 +73,7 @@ impl Reserve {
             ballast: data_dir.join(BALLAST),
             inodes: reserved_files(log),
             have_blocks: AtomicBool::new(false),
+            is_ballast_checked: AtomicBool::new(false),
         }
     }
 
@@ -133,6 +136,12 @@ impl Reserve {
     }
 
     fn add_bytes(&self, spare: u64) -> io::Result<()> {
+        // Older versions left a sparse ballast on ZFS. This is checked only once, because ZFS counts new blocks some seconds late.
+        let is_sparse = !self.is_ballast_checked.swap(true, Ordering::Relaxed)
+            && fs::metadata(&self.ballast).is_ok_and(|ballast| ballast.blocks() * 512 < ballast.len() / 2);
+        if is_sparse {
+            fs::remove_file(&self.ballast)?;
+        }
         let held = self.bytes();
         let wanted = held.saturating_add(spare).min(limits::BALLAST_BYTES);
         if wanted <= held {
@@ -140,7 +149,7 @@ impl Reserve {
         }
         let mut options = File::options();
         let options = options.create(true).truncate(false).write(true);
-        preallocate(&options.open(&self.ballast)?, wanted)
+        placeholder::occupy(&options.open(&self.ballast)?, held..wanted)
     }
 
     /// Creates the missing files and allocates their blocks, as far as `spare` allows. Returns the bytes that it has used at most.
@@ -182,6 +191,16 @@ impl Reserve {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sparse_ballast_is_replaced_by_one_that_takes_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path(), &dir.path().join("log"));
+        File::create(&reserve.ballast).unwrap().set_len(limits::BALLAST_BYTES).unwrap();
+        reserve.fill(Amount::new(65_536, 0));
+        assert_eq!(reserve.bytes(), 65_536);
+        assert!(fs::metadata(&reserve.ballast).unwrap().blocks() * 512 >= 65_536);
+    }
 
     #[test]
     fn disk_reserve_grows_into_free_space_and_never_shrinks_below_the_amount_to_keep() {

@@ -4,12 +4,11 @@
 //! the disk could never be deleted.
 
 use std::fs::File;
-use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use file_util::disk_space::DiskSpace;
-use rustix::fs::{FallocateFlags, fallocate};
+use file_util::placeholder;
 
 const FILES: u64 = 64;
 const FILE_BYTES: u64 = 64 << 10;
@@ -46,12 +45,7 @@ impl Reserve {
             return Ok(());
         }
         std::fs::create_dir_all(&self.0)?;
-        (0..FILES).try_for_each(|number| {
-            let mut file = File::create(self.file(number))?;
-            // Its result proves nothing: ZFS reports success, and allocates no block.
-            let _ = fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES);
-            fill_if_sparse(&mut file)
-        })
+        (0..FILES).try_for_each(|number| placeholder::occupy(&File::create(self.file(number))?, 0..FILE_BYTES))
     }
 
     pub(super) fn release_piece(&self) {
@@ -60,30 +54,5 @@ impl Reserve {
         if removed.take(FILES_PER_PIECE).count() > 0 {
             tracing::info!("the disk is full: released some of the space reserved for containerd");
         }
-    }
-}
-
-/// Fills a placeholder file that lacks blocks with random bytes, which no file system can compress.
-fn fill_if_sparse(file: &mut File) -> io::Result<()> {
-    if file.metadata()?.blocks() * 512 < FILE_BYTES {
-        io::copy(&mut File::open("/dev/urandom")?.take(FILE_BYTES), file)?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn sparse_placeholder_file_is_filled_with_random_bytes() {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(FILE_BYTES).unwrap();
-        fill_if_sparse(file.as_file_mut()).unwrap();
-        let bytes = std::fs::read(file.path()).unwrap();
-        assert_eq!(bytes.len() as u64, FILE_BYTES);
-        assert_eq!(BTreeSet::from_iter(bytes).len(), 256);
     }
 }
