@@ -341,14 +341,29 @@ impl Link {
         Err(PeerError::NoAddress)
     }
 
-    async fn attempt(&self, url: &String, hello: &Hello) -> Dialed {
+    /// Returns whether the member accepts a connection at one of `urls`. The link keeps its addresses.
+    pub async fn responds_at(&self, urls: &[String]) -> bool {
+        let hello = Hello::to_member(self.me, self.id, self.state.lock().incarnation);
+        for url in urls {
+            if self.open(url, &hello).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn open(&self, url: &str, hello: &Hello) -> Result<Connection, PeerError> {
         let open = async {
             let stream = self.network.dial(url).await?;
             let metrics = self.metrics.of_peer(self.id);
             Connection::open(stream, hello, &self.runtime, self.election_timeout(), metrics).await
         };
         let opened = tokio::time::timeout(self.timers.response_timeout(), open).await;
-        let connection = Arc::new(opened.map_err(|_| PeerError::Unreachable("timed out".to_owned()))??);
+        opened.map_err(|_| PeerError::Unreachable("timed out".to_owned()))?
+    }
+
+    async fn attempt(&self, url: &String, hello: &Hello) -> Dialed {
+        let connection = Arc::new(self.open(url, hello).await?);
         let State { urls, connections, .. } = &mut *self.state.lock();
         if !urls.contains(url) {
             return Err(PeerError::Unreachable("it has moved".to_owned()));

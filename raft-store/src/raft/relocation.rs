@@ -60,7 +60,8 @@ async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     report.ok().map(Option::unwrap_or_default)
 }
 
-/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs. Any other change passes.
+/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs, or if the change needs
+/// that member's vote and it does not respond at the new ones. Any other change passes.
 pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     let Change::Publish { id, peer_urls: Some(new), .. } = change else {
         return Ok(());
@@ -81,8 +82,17 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
         }
     }
     if !has_spare_voter(&prober.raft) && !prober.integrity.repairs.is_pending() {
-        // The change cannot be committed without that member.
-        prober.peers.link(*id).redirect(new);
+        // Neither this change nor its reversal can be committed without that member.
+        let link = prober.peers.link(*id);
+        if !link.responds_at(new).await {
+            tracing::warn!(
+                member = format_args!("{id:x}"),
+                new = new.join(","),
+                "rejected a member's new address, because it cannot be reached there"
+            );
+            return Err(Error::Unhealthy);
+        }
+        link.redirect(new);
     }
     Ok(())
 }

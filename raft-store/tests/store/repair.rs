@@ -210,6 +210,26 @@ async fn either_of_two_voters_can_restart_at_a_new_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_voters_can_return_from_an_address_that_the_other_cannot_reach() {
+    let mut cluster = Cluster::bootstrap_with(2, |config| config.peer_urls_may_change = true).await;
+    let follower = 1 - cluster.leader(None).await;
+    cluster.shutdown(follower).await;
+    let (right, wrong) = (cluster.configs[follower].clone(), free_url());
+    // The first byte that the leader sends there cuts the address off. The follower's own calls still arrive.
+    cluster.switch.cut_after(&wrong, 1);
+    let config = &mut cluster.configs[follower];
+    (config.peer_urls, config.listen_peer_urls) = (vec![wrong.clone()], vec![wrong.clone()]);
+    cluster.start(follower).await;
+    cluster.switch.until_cut(&wrong).await;
+    cluster.shutdown(follower).await;
+    cluster.configs[follower] = right;
+    cluster.start(follower).await;
+    within(cluster.member(follower).ready()).await.unwrap();
+    put(cluster.member(follower), "a", "after").await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
     let mut cluster = Cluster::bootstrap(3).await;
     let value = "a value in a block";
