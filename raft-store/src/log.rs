@@ -30,4 +30,5 @@ pub use handle::{EntryMark, LogHandle};
 pub use head::{create_empty, is_unused};
 pub use offline::Offline;
 pub use record::{decode_foreign, sample_records};
+pub use segment::preallocate;
 pub use storage::LogStorage;

@@ -5,20 +5,9 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::Errno;
-
-/// Makes the `range` of a placeholder file take disk space. The file grows to the end of the range, and the range may be overwritten.
-pub fn occupy(file: &File, range: Range<u64>) -> io::Result<()> {
-    match fallocate(file, FallocateFlags::empty(), 0, range.end) {
-        // Success proves nothing: ZFS reports it, and allocates no block.
-        Ok(()) | Err(Errno::OPNOTSUPP) => fill_if_sparse(file, range),
-        Err(errno) => Err(errno.into()),
-    }
-}
-
-/// Fills the `range` of a file that lacks blocks with random bytes, which no file system can compress.
-fn fill_if_sparse(mut file: &File, range: Range<u64>) -> io::Result<()> {
+/// Fills the `range` of a file that lacks blocks with random bytes, which no file system can compress. Call it after `fallocate`,
+/// whose result proves nothing: ZFS reports success, and allocates no block.
+pub fn fill_if_sparse(mut file: &File, range: Range<u64>) -> io::Result<()> {
     if file.metadata()?.blocks() * 512 < range.end {
         file.seek(SeekFrom::Start(range.start))?;
         io::copy(&mut File::open("/dev/urandom")?.take(range.end - range.start), &mut file)?;

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use file_util::disk_space::DiskSpace;
-use file_util::placeholder;
+use file_util::placeholder::fill_if_sparse;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use crate::data_dir::{BALLAST, DataDir};
+use crate::log::preallocate;
 use crate::{limits, threads};
 
 /// Returns the directory of the reserve's empty files, for the log in `log`.
@@ -147,9 +148,9 @@ impl Reserve {
         if wanted <= held {
             return Ok(());
         }
-        let mut options = File::options();
-        let options = options.create(true).truncate(false).write(true);
-        placeholder::occupy(&options.open(&self.ballast)?, held..wanted)
+        let ballast = File::options().create(true).truncate(false).write(true).open(&self.ballast)?;
+        preallocate(&ballast, wanted)?;
+        fill_if_sparse(&ballast, held..wanted)
     }
 
     /// Creates the missing files and allocates their blocks, as far as `spare` allows. Returns the bytes that it has used at most.

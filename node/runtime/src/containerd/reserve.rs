@@ -8,7 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use file_util::disk_space::DiskSpace;
-use file_util::placeholder;
+use file_util::placeholder::fill_if_sparse;
+use rustix::fs::{FallocateFlags, fallocate};
 
 const FILES: u64 = 64;
 const FILE_BYTES: u64 = 64 << 10;
@@ -45,7 +46,11 @@ impl Reserve {
             return Ok(());
         }
         std::fs::create_dir_all(&self.0)?;
-        (0..FILES).try_for_each(|number| placeholder::occupy(&File::create(self.file(number))?, 0..FILE_BYTES))
+        (0..FILES).try_for_each(|number| {
+            let file = File::create(self.file(number))?;
+            let _ = fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES);
+            fill_if_sparse(&file, 0..FILE_BYTES)
+        })
     }
 
     pub(super) fn release_piece(&self) {
