@@ -73,12 +73,9 @@ async fn keep_one(store: &Store, name: &str, api: SocketAddr, lease: &mut i64) -
     }
     let ttl = (store.health().election_timeout.as_secs_f64() * TTL_ELECTIONS).ceil() as i64;
     *lease = store.lease_grant(LeaseGrantRequest { id: 0, ttl }).await?.id;
-    let put = PutRequest {
-        key: Bytes::from(format!("{PREFIX}{name}")),
-        value: Bytes::from(api.to_string()),
-        lease: *lease,
-        ..PutRequest::default()
-    };
+    let key = Bytes::from(format!("{PREFIX}{name}"));
+    let own = RangeRequest { range: KeyRange::single(key.clone()), ..RangeRequest::default() };
+    let put = PutRequest { key, value: Bytes::from(api.to_string()), lease: *lease, ..PutRequest::default() };
     let with_version = TxnRequest {
         success: [put, super::versions::record(name)].map(RequestOp::Put).into(),
         ..TxnRequest::default()
@@ -88,7 +85,8 @@ async fn keep_one(store: &Store, name: &str, api: SocketAddr, lease: &mut i64) -
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !has_stepped_back(store) {
         ticks.tick().await;
-        if store.lease_keep_alive(*lease).await?.ttl <= 0 {
+        // A master that ran under the same name by mistake has taken the key along with its own lease.
+        if store.lease_keep_alive(*lease).await?.ttl <= 0 || store.range_serializable(&own)?.kvs.is_empty() {
             return Err(Error::LeaseNotFound);
         }
     }
@@ -249,6 +247,26 @@ async fn take_in(watcher: &mut Watcher, heartbeats: &mut Heartbeats) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deleted_heartbeat_key_is_created_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(raft_store::Config::new(dir.path())).await.unwrap();
+        let (api, stop) = (SocketAddr::from(([127, 0, 0, 1], 6443)), CancellationToken::new());
+        let delete_twice = async {
+            let request = || raft_store::DeleteRangeRequest { range: KeyRange::prefix(PREFIX), prev_kv: false };
+            for _ in 0..2 {
+                while store.delete_range(request()).await.unwrap().deleted == 0 {
+                    tokio::time::sleep(RENEW_EVERY).await;
+                }
+            }
+            stop.cancel();
+        };
+        let both =
+            futures::future::join(keep_heartbeat(store.clone(), "a".to_owned(), api, stop.clone()), delete_twice);
+        tokio::time::timeout(Duration::from_secs(30), Box::pin(both)).await.unwrap();
+        store.shutdown().await;
+    }
 
     #[tokio::test]
     async fn an_unresponsive_master_does_not_count_as_alive_until_its_next_heartbeat() {
