@@ -60,8 +60,8 @@ async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     report.ok().map(Option::unwrap_or_default)
 }
 
-/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs, or if the change needs
-/// that member's vote and it does not respond at the new ones. Any other change passes.
+/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs, or if the voters that
+/// must commit the change do not respond. Any other change passes.
 pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     let Change::Publish { id, peer_urls: Some(new), .. } = change else {
         return Ok(());
@@ -81,7 +81,12 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
             return Err(Error::MemberExists);
         }
     }
-    if !has_spare_voter(&prober.raft) && !prober.integrity.repairs.is_pending() {
+    if has_spare_voter(&prober.raft) {
+        // An uncommitted change would shut the member out of its old address too.
+        if !majority_responds_without(prober, *id) {
+            return Err(Error::Unhealthy);
+        }
+    } else if !prober.integrity.repairs.is_pending() {
         // Neither this change nor its reversal can be committed without that member.
         let link = prober.peers.link(*id);
         if !link.responds_at(new).await {
@@ -95,6 +100,13 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
         link.redirect(new);
     }
     Ok(())
+}
+
+fn majority_responds_without(prober: &Prober, member: u64) -> bool {
+    let voters = Vec::from_iter(prober.raft.voter_ids());
+    let members = prober.health().members;
+    let others = members.iter().filter(|other| other.id != member && other.responds && voters.contains(&other.id));
+    2 * others.count() > voters.len()
 }
 
 /// Checks, whenever this member knows no leader, whether this process is a duplicate: one that runs on a copy of the data of a member that

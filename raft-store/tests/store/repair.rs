@@ -224,8 +224,35 @@ async fn one_of_two_voters_can_return_from_an_address_that_the_other_cannot_reac
     cluster.shutdown(follower).await;
     cluster.configs[follower] = right;
     cluster.start(follower).await;
-    within(cluster.member(follower).ready()).await.unwrap();
+    cluster.leader(None).await;
     put(cluster.member(follower), "a", "after").await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_that_moved_while_another_is_down_can_return_to_its_old_address() {
+    let mut cluster = Cluster::bootstrap_with(3, |config| config.peer_urls_may_change = true).await;
+    let leader = cluster.leader(None).await;
+    let (moved, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    let id = cluster.member(down).status().member_id;
+    cluster.shutdown(down).await;
+    within(async {
+        while cluster.member(leader).health().members.iter().any(|member| member.id == id && member.responds) {
+            tokio::time::sleep(limits::PROBE_INTERVAL).await;
+        }
+    })
+    .await;
+    cluster.shutdown(moved).await;
+    let old = cluster.configs[moved].clone();
+    let (config, urls) = (&mut cluster.configs[moved], vec![free_url()]);
+    (config.peer_urls, config.listen_peer_urls) = (urls.clone(), urls);
+    cluster.start(moved).await;
+    within(cluster.member(leader).leadership().wait_for(|now| now.leader.is_none())).await.unwrap();
+    cluster.shutdown(moved).await;
+    cluster.configs[moved] = old;
+    cluster.start(moved).await;
+    cluster.leader(None).await;
+    put(cluster.member(moved), "a", "after").await;
     cluster.close().await;
 }
 
