@@ -224,7 +224,7 @@ async fn one_of_two_voters_can_return_from_an_address_that_the_other_cannot_reac
     cluster.shutdown(follower).await;
     cluster.configs[follower] = right;
     cluster.start(follower).await;
-    cluster.leader(None).await;
+    within(cluster.member(follower).leadership().wait_for(|now| now.leader.is_some())).await.unwrap();
     put(cluster.member(follower), "a", "after").await;
     cluster.close().await;
 }
@@ -238,7 +238,7 @@ async fn voter_that_moved_while_another_is_down_can_return_to_its_old_address() 
     cluster.shutdown(down).await;
     within(async {
         while cluster.member(leader).health().members.iter().any(|member| member.id == id && member.responds) {
-            tokio::time::sleep(limits::PROBE_INTERVAL).await;
+            tokio::time::sleep(raft_store::limits::PROBE_INTERVAL).await;
         }
     })
     .await;
@@ -251,7 +251,7 @@ async fn voter_that_moved_while_another_is_down_can_return_to_its_old_address() 
     cluster.shutdown(moved).await;
     cluster.configs[moved] = old;
     cluster.start(moved).await;
-    cluster.leader(None).await;
+    within(cluster.member(moved).leadership().wait_for(|now| now.leader.is_some())).await.unwrap();
     put(cluster.member(moved), "a", "after").await;
     cluster.close().await;
 }
