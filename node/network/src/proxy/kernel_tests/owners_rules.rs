@@ -175,6 +175,29 @@ fn connections_depend_only_on_the_owners_rules() {
     check(148, 3);
 }
 
+#[test]
+fn port_53_published_by_docker_does_not_capture_queries_to_the_cluster_dns() {
+    if let Some(reason) = missing(&["nft", "ip", "iptables"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let address = IpAddr::from([10, 43, 0, 10]);
+    let redirect = HostPort { host_ip: Some(address), pod_ip: address, ..udp_host_port(53, 0) };
+    // The DNS has another port if Docker has bound port 53 first.
+    for (port, redirects) in [(53, Vec::new()), (8080, vec![redirect])] {
+        let testbed = Testbed::new(ProxyMode::Nftables, false);
+        let dns = testbed.node.run(move || UdpSocket::bind(SocketAddr::new(address, port)).expect("a free port"));
+        dns.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+        testbed.serve(web(), &[0], redirects);
+        let rule = "-m addrtype --dst-type LOCAL -p udp --dport 53 -j DNAT --to-destination 10.42.0.3:8080";
+        testbed.node.sh(&format!("iptables -w -t nat -A PREROUTING {rule} && iptables -w -t nat -A OUTPUT {rule}"));
+        for client in [&testbed.pods[0], &*testbed.node] {
+            talker(client, "10.43.0.10:53").send(b"?").expect("send");
+            dns.recv_from(&mut [0; 16]).expect("the query arrives");
+        }
+        assert!(talk(&talker(&testbed.outside, "192.0.2.2:53")).starts_with("1 "));
+    }
+}
+
 /// `FIREWALL_SEED`, from 0 to 255, selects another run.
 #[test]
 fn long_form_of_connections_depend_only_on_the_owners_rules() {

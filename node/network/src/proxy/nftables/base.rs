@@ -62,11 +62,18 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     services.extend(node_ports(config, "vmap @service-node-ports"));
     services.push(format!("{LOCAL_PORT} vmap @host-ports"));
     set.fixed_chain("services", services);
-    // Just after the priority of iptables, so that the owner's DNAT rules always come first. The kernel cannot change the priority of a
+    // Just after the priority of iptables, so that the owner's DNAT rules come first. The kernel cannot change the priority of a
     // chain, so another priority needs another name.
     for hook in ["prerouting", "output"] {
         let specification = format!("type nat hook {hook} priority -99; policy accept;");
         set.hook(&format!("dnat-{hook}"), &specification, rules(["jump services".to_owned()]));
+        // The cluster DNS comes before them, because a rule for all local addresses, as for a port that Docker publishes, matches its
+        // address too. A translation to the same address changes nothing, but makes the kernel skip the later chains.
+        if let Some(dns) = config.cluster_dns {
+            let early = format!("type nat hook {hook} priority -101; policy accept;");
+            let queries = [format!("{ip} daddr {dns} jump services"), format!("{ip} daddr {dns} dnat to {dns}")];
+            set.hook(&format!("dns-{hook}"), &early, rules(queries));
+        }
     }
 }
 
