@@ -34,6 +34,7 @@ use crate::services::ServiceCache;
 
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
 const DNS_FIX: &str = "let the host's firewall accept port 53 from pods; reboot if k3s or kube-proxy has left rules here; \
+     if Docker publishes port 53, publish it at one address; \
      if the Service kube-dns selects pods, check those, and let their NetworkPolicies admit the cluster CIDR";
 const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and kernel modules";
 
