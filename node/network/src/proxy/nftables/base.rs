@@ -71,8 +71,12 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
         // address too. A translation to the same address changes nothing, but makes the kernel skip the later chains.
         if let Some(dns) = config.cluster_dns {
             let early = format!("type nat hook {hook} priority -101; policy accept;");
-            let queries = [format!("{ip} daddr {dns} jump services"), format!("{ip} daddr {dns} dnat to {dns}")];
-            set.hook(&format!("dns-{hook}"), &early, rules(queries));
+            let mut queries = vec![format!("{ip} daddr {dns} jump services")];
+            // Another proxy must still be able to send the queries to CoreDNS's pods.
+            if config.services {
+                queries.push(format!("{ip} daddr {dns} dnat to {dns}"));
+            }
+            set.hook(&format!("dns-{hook}"), &early, queries);
         }
     }
 }
