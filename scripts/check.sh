@@ -11,7 +11,7 @@ crate=${1-}
 shift
 
 cargo_tool nextest
-raise_open_files_limit
+set_test_limits
 options=(--config .config/check.toml --package workspace-hack --package "$crate" --tests)
 cargo nextest run --cargo-profile quick "${options[@]}" --no-tests=warn "$@"
 cargo clippy --profile quick "${options[@]}" -- -D warnings

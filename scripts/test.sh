@@ -18,9 +18,7 @@ scripts/build-planted-bugs.sh
 cargo build --profile quick "${SIMULATION_TARGETS[@]}"
 wait $setup
 PATH=$PATH:$TOOLS/older-kubectl/bin
-raise_open_files_limit
-# Three slots for each core: whole-system tests mostly wait. .config/nextest.toml says how many slots a test takes.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
+set_test_limits
 status=0
 host_before=$(scripts/host-state.sh)
 reports=${CARGO_TARGET_DIR:-target}/test-reports/$(date --utc +%Y%m%dT%H%M%SZ)

@@ -27,8 +27,12 @@ install_packages() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
 }
 
-# sudo allows 1,024 open files, and some tests hold several stores and their clients in one process.
-raise_open_files_limit() { ulimit -Sn 65536 2>/dev/null || ulimit -Sn hard; }
+set_test_limits() {
+    # sudo allows 1,024 open files, and some tests hold several stores and their clients in one process.
+    ulimit -Sn 65536 2>/dev/null || ulimit -Sn hard
+    # Three slots for each core, because many tests mostly wait. .config/nextest.toml says how many slots a test takes.
+    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
+}
 
 # The value of GATEWAY_API for the packages of tests, which download nothing but from package registries.
 gateway_api_for_tests() {
