@@ -52,7 +52,7 @@ pub struct Options {
 pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
     let (role, service) = (&args.role, args.role.service);
     ensure!(machine::is_root(), "installing needs root: use sudo");
-    let former = FormerRole::find(&args)?;
+    let former = FormerRole::find(&args).await?;
     refuse_what_cannot_be(&args)?;
     let token = role.token.as_deref();
     Token::from_flag(token).context("--token")?;

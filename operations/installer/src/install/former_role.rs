@@ -8,6 +8,7 @@ use file_util::atomic_file;
 use machine::service::Service;
 
 use super::Options;
+use crate::check;
 
 /// The installed service of another role than the one that is being installed.
 #[derive(Clone, Copy)]
@@ -15,7 +16,7 @@ pub struct FormerRole(Service);
 
 impl FormerRole {
     /// Returns the service that this installation replaces, if any. Fails if the machine cannot change to the new role.
-    pub fn find(args: &Options) -> Result<Option<Self>> {
+    pub async fn find(args: &Options) -> Result<Option<Self>> {
         let role = &args.role;
         let Some(former) = Service::configured().find(|other| *other != role.service) else {
             return Ok(None);
@@ -35,6 +36,13 @@ impl FormerRole {
         ensure!(!args.no_start, "{prefix} must start: remove --no-start");
         let data_dir = former.data_dir()?;
         ensure!(role.data_dir == data_dir, "{prefix} must keep its --data-dir {}", data_dir.display());
+        // With a pre-shared token a new machine waits for its master. A node would have no agent meanwhile.
+        if let Some(url) = role.master.as_deref().filter(|_| !role.has_begun()) {
+            ensure!(
+                check::master_responds(url).await,
+                "{prefix} must reach {url}: correct --join, or start that master"
+            );
+        }
         Ok(Some(Self(former)))
     }
 

@@ -93,6 +93,19 @@ fn installation_of_a_machine_that_waits_for_its_master_can_be_repeated_without_t
 }
 
 #[test]
+fn node_keeps_its_service_if_the_master_that_it_is_to_join_does_not_respond() -> Result<()> {
+    let network = Network::new()?;
+    let machine = boot(&network, 1)?;
+    let absent = network.host(12)?;
+    machine.run(&format!("xebec install agent --no-start --server https://{}:6443", absent.address))?;
+    // An agent writes this file once it has joined.
+    machine.run("echo /var/lib/xebec >/etc/xebec/agent.data-dir")?;
+    let promote = "xebec install server --skip-checks --token 0123456789abcdef0123456789abcdef";
+    contains(&machine.fail(promote)?, "to become a master it must reach")?;
+    machine.run("systemctl is-enabled xebec-agent; test ! -e /etc/xebec/server.yaml").map(drop)
+}
+
+#[test]
 fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serves() -> Result<()> {
     let network = Network::new()?;
     let [first, second, third] = [boot(&network, 1)?, boot(&network, 2)?, boot(&network, 3)?];
