@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::merge::parse;
 
 const NAME: &str = "xebec";
+const LOOPBACK: &str = "https://127.0.0.1:";
 
 /// Creates root's kubeconfig, so that kubectl finds a master that was just installed. Returns false if root has another kubeconfig, which
 /// is left unchanged. If the API listens `on_loopback`, the file names that address, which outlasts a change of the machine's.
@@ -29,12 +30,16 @@ pub fn remove(admin: &Path) -> Result<()> {
 }
 
 fn create_at(file: &Path, admin: &Path, on_loopback: bool) -> Result<bool> {
-    if file.symlink_metadata().is_ok() {
-        return Ok(is_only_for(file, admin));
+    let exists = file.symlink_metadata().is_ok();
+    if exists && !is_only_for(file, admin) {
+        return Ok(false);
     }
     let mut server = parse(&text_file::read(admin)?)?["clusters"][0]["cluster"]["server"].clone();
     if on_loopback && let Some((_, port)) = server.as_str().and_then(|url| url.rsplit_once(':')) {
-        server = format!("https://127.0.0.1:{port}").into();
+        server = format!("{LOOPBACK}{port}").into();
+    }
+    if exists {
+        return update_server(file, server).map(|()| true);
     }
     let cluster = json!({"server": server, "certificate-authority": admin.with_file_name("tls/ca.crt")});
     let kubeconfig = json!({
@@ -48,6 +53,17 @@ fn create_at(file: &Path, admin: &Path, on_loopback: bool) -> Result<bool> {
     DirBuilder::new().recursive(true).mode(0o700).create(file.with_file_name(""))?;
     atomic_file::write_private(file, super::yaml(&kubeconfig)?)?;
     Ok(true)
+}
+
+/// Replaces a loopback URL in `file` by `server`. Any other URL may be the operator's choice, and stays.
+fn update_server(file: &Path, server: Value) -> Result<()> {
+    let mut content = parse(&text_file::read(file)?)?;
+    let current = &content["clusters"][0]["cluster"]["server"];
+    if *current != server && current.as_str().is_some_and(|url| url.starts_with(LOOPBACK)) {
+        content["clusters"][0]["cluster"]["server"] = server;
+        atomic_file::write_private(&file.canonicalize()?, super::yaml(&content)?)?;
+    }
+    Ok(())
 }
 
 fn users(admin: &Path) -> Value {
@@ -70,6 +86,23 @@ fn file_of_root() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn roots_kubeconfig_follows_the_port_and_address_of_the_api_while_it_names_loopback() {
+        let folder = tempfile::tempdir().unwrap();
+        let [admin, file] = ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));
+        for (server, on_loopback, expected) in [
+            ("https://m:1", true, "https://127.0.0.1:1"),
+            ("https://m:2", true, "https://127.0.0.1:2"),
+            ("https://m:2", false, "https://m:2"),
+            ("https://m:2", true, "https://m:2"),
+        ] {
+            std::fs::write(&admin, json!({"clusters": [{"cluster": {"server": server}}]}).to_string()).unwrap();
+            assert!(create_at(&file, &admin, on_loopback).unwrap());
+            let content = parse(&std::fs::read_to_string(&file).unwrap()).unwrap();
+            assert_eq!(content["clusters"][0]["cluster"]["server"], expected);
+        }
+    }
 
     #[test]
     fn roots_kubeconfig_is_neither_replaced_nor_removed_once_it_also_lists_another_cluster() {
