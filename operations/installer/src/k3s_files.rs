@@ -29,6 +29,7 @@ pub(crate) fn take_over(role: &Role) -> Result<()> {
     let copy_folder = |name| copy(&Path::new(DATA_DIR).join(name), &role.data_dir.join(name));
     if role.service == Service::SERVER {
         copy_folder("server/manifests")?;
+        copy_folder("server/static")?;
     }
     if role.node.is_some() {
         copy_folder("agent/images")?;

@@ -58,12 +58,13 @@ fn only_the_first_installation_reads_the_files_for_k3s_and_status_shows_why_the_
     let machine = boot(&network, 1)?;
     machine.run(
         "mkdir -p /etc/rancher/k3s /var/lib/rancher/k3s/server/manifests
+        install -D /dev/null /var/lib/rancher/k3s/server/static/charts/shop.tgz
         echo 'cluster-cidr: 10.52.0.0/16' >/etc/rancher/k3s/config.yaml
         echo '{apiVersion: v1, kind: Namespace, metadata: {name: shop}}' >/var/lib/rancher/k3s/server/manifests/shop.yaml",
     )?;
     machine.run(INSTALL)?;
     contains(&machine.run("xebec cluster settings")?, "10.52.0.0/16")?;
-    machine.run("test -f /var/lib/xebec/server/manifests/shop.yaml")?;
+    machine.run("cd /var/lib/xebec/server; test -f manifests/shop.yaml; test -f static/charts/shop.tgz")?;
     let started = machine.invocation()?;
     machine.run(&format!("echo 'https-listen-port: 6444' >/etc/rancher/k3s/config.yaml; {INSTALL}"))?;
     ensure!(machine.invocation()? == started, "a later installation has read k3s' file");
