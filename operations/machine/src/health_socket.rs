@@ -21,6 +21,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::process::notify_status;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for reading a process's settings. It is long because `xebec install` restarts the service, or fails, without them.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The health report of a server or agent process: the problems of its master and of its node. `master` or `node` is `None` if the process
@@ -75,15 +77,15 @@ pub fn serve(
 
 /// The report of the process that uses this data directory, if one runs and responds.
 pub async fn ask(data_dir: &Path) -> Option<Report> {
-    Some(response(data_dir).await?.report)
+    Some(response(data_dir, TIMEOUT).await?.report)
 }
 
 /// Returns the digest of the settings with which the process that uses this data directory was started.
 pub async fn loaded_settings(data_dir: &Path) -> Option<String> {
-    response(data_dir).await?.settings
+    response(data_dir, SETTINGS_TIMEOUT).await?.settings
 }
 
-async fn response(data_dir: &Path) -> Option<Response> {
+async fn response(data_dir: &Path, limit: Duration) -> Option<Response> {
     let read = async {
         let path = PathBuf::from(format!("\0{}", socket_name(data_dir)));
         let mut stream = UnixStream::connect(path).await.ok().filter(is_trusted)?;
@@ -91,7 +93,7 @@ async fn response(data_dir: &Path) -> Option<Response> {
         stream.read_to_end(&mut json).await.ok()?;
         serde_json::from_slice(&json).ok()
     };
-    timeout(TIMEOUT, read).await.ok()?
+    timeout(limit, read).await.ok()?
 }
 
 async fn accept(data_dir: &Path, report: &(impl Fn() -> Response + Sync)) -> io::Result<std::convert::Infallible> {
@@ -136,4 +138,22 @@ fn socket_name(data_dir: &Path) -> String {
     let path: PathBuf = path.components().collect();
     let hash = digest(&SHA256, path.as_os_str().as_bytes());
     format!("xebec/health/{}", hex::encode(hash))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn settings_are_read_from_a_process_that_responds_slowly() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let listener = UnixListener::bind(format!("\0{}", socket_name(data_dir.path()))).unwrap();
+        let respond = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            sleep(TIMEOUT + Duration::from_millis(200)).await;
+            stream.write_all(br#"{"name": "a", "master": null, "node": [], "settings": "digest"}"#).await.unwrap();
+        };
+        let (settings, ()) = tokio::join!(loaded_settings(data_dir.path()), respond);
+        assert_eq!(settings.as_deref(), Some("digest"));
+    }
 }
