@@ -45,7 +45,14 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             leave_cluster(&data_dir, &masters).await.with_context(unchanged)?;
         }
     } else if purge {
-        purge::confirm(&data_dir, masters::has_recorded_peers(&data_dir.join("server")))?;
+        let has_peers = masters::has_recorded_peers(&data_dir.join("server"));
+        if has_peers {
+            eprintln!(
+                "warning: this master is stopped, so it cannot leave its cluster. If it is still a member, run `xebec member remove \
+                 NAME` on another master. That needs a majority: if the others have none, start this master before the purge."
+            );
+        }
+        purge::confirm(&data_dir, has_peers)?;
     }
     init.uninstall()?;
     halt::without_asking(&data_dir, purge).await?;

@@ -128,7 +128,7 @@ fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serv
     let printed = first.run(rollback)?;
     contains(&printed, "1. master-2")?;
     ensure!(printed.matches(": healthy").count() == 2, "{printed}");
-    Ok(())
+    contains(&third.run("xebec uninstall; xebec uninstall --purge 2>&1")?, "xebec member remove NAME")
 }
 
 #[test]
