@@ -28,6 +28,8 @@ use record::{Former, Record, next_revision};
 
 /// The store's directory in `DATA_DIR/server`.
 pub const STORE: &str = "store";
+/// A file in `DATA_DIR/server` that exists once the master has run.
+const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 
 /// Resets this master's store to a single-member cluster, and returns the path of a copy of the old store. Fails if the master would refuse
 /// to start with the store's data, unless `accepts_loss` is set.
@@ -42,11 +44,20 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     refuse_clone(&current.own())?;
     drop(current);
     let aside = staging::copy_aside(server, STORE)?;
+    rejoin::cancel(server)?;
+    if awaits_start(server) {
+        return Ok(aside);
+    }
     let current = StoppedMember::open_accepting_loss(&store)?;
     let (own, formers) = (current.own(), former_clusters(&current)?);
-    rejoin::cancel(server)?;
     init_new_cluster(current, own, &formers, 0, Vec::new())?;
     Ok(aside)
+}
+
+/// Returns whether the store is that of a restore which [`adopt_restored`] has yet to complete. Its member is only a placeholder, so no
+/// cluster may be derived from it: that cluster would neither become a copy nor stop the former masters.
+fn awaits_start(server: &Path) -> bool {
+    matches!(StoppedMember::open_if_restored(&server.join(STORE)), Ok(Some(_)))
 }
 
 /// Completes the restore that `xebec snapshot restore` began. A master calls it before it opens its store.
@@ -206,10 +217,16 @@ impl Restore {
         let mut outdated = vec![fencing::FILE, rejoin::FILE, super::join::FILE];
         // Another test of a backup keeps nothing of the last one.
         let is_new_copy = copy::is_copy(&self.server) && !self.is_of_copy;
-        if self.is_same_cluster && !is_new_copy {
+        let is_pending = awaits_start(&self.server);
+        // A new machine has only the keys that the pending restore gave it.
+        let is_new_machine = is_pending
+            && Known::read(&self.server).bundle_revision == 0
+            && !self.server.join(ADMIN_KUBECONFIG).exists();
+        let keeps_own = !is_new_copy && !is_new_machine;
+        if self.is_same_cluster && keeps_own {
             self.bundle.add_root_keys(&self.server)?;
             // Without one that can be read, the start does this with what the snapshot knows.
-            if let Ok(current) = StoppedMember::open_accepting_loss(&self.server.join(STORE)) {
+            if !is_pending && let Ok(current) = StoppedMember::open_accepting_loss(&self.server.join(STORE)) {
                 self.succeed(&current)?;
                 self.members.clear();
             } else {
@@ -218,7 +235,7 @@ impl Restore {
         } else {
             let own = Bundle::read(&self.server)?;
             // A master that has lost its server token still knows the cluster's newest keys.
-            if !is_new_copy && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
+            if keeps_own && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
                 self.bundle = self.bundle.with_rotated(&own.rotated()?);
                 let mut known = known_on(&self.server);
                 // A master that has another server token has encrypted its pre-shared tokens with that.
@@ -228,7 +245,7 @@ impl Restore {
                 known.write(&self.staging.path())?;
             } else {
                 // A master of the same cluster keeps this file, by which it knows to keep its address.
-                outdated.push("admin.kubeconfig");
+                outdated.push(ADMIN_KUBECONFIG);
             }
             self.bundle.write(&self.staging.path())?;
             outdated.extend([settings::last_start::FILE, copy::FILE]);

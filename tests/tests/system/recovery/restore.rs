@@ -126,8 +126,13 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let mut copy = master(network.host(14)?, "test", &[])?;
     copy.kill()?;
     let secret = std::fs::read_to_string(first.data_dir().join("server/token"))?;
+    // That holds whatever else precedes its first start.
+    on(&copy, &["cluster", "restore", &snapshot, "--token", secret.trim()])?;
     on(&copy, &["cluster", "restore", &on(&first, &["snapshot", "save"])?, "--token", secret.trim()])?;
+    on(&copy, &["cluster", "reset"])?;
     start(&mut copy)?;
+    contains(&xebec(&copy.kubeconfig(), &["cluster", "settings"])?, "This cluster is a copy")?;
+    ensure!(signing_key(&copy)? == rotated, "the copy has the key of the snapshot that was restored first");
     copy.kubectl()?.run("get configmap after-the-reset")?;
     write(&third.kubectl()?, "at-last").map(drop)
 }
