@@ -14,7 +14,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use features::KubernetesVersion;
 use jiff::Timestamp;
-use raft_store::{Member, NewCluster, RestoreOptions, StoppedMember};
+use raft_store::{KeyRange, Member, NewCluster, RestoreOptions, StoppedMember};
 use rand::Rng;
 
 use super::bundle::Bundle;
@@ -264,11 +264,16 @@ impl Restore {
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
-            let encrypted = stored_keys::encrypted(&self.server, &Bundle::read(&self.server)?)?;
-            puts.push((Bytes::from_static(stored_keys::KEY), encrypted));
+            let (own, bundle_key) = (Bundle::read(&self.server)?, Bytes::from_static(stored_keys::KEY));
+            let is_retired = own.trusts_ca_retired_by(&self.bundle).unwrap_or(false);
+            if !is_retired && !is_superseded(current, &restored, &bundle_key)? {
+                puts.push((bundle_key, stored_keys::encrypted(&self.server, &own)?));
+            }
             // A damaged store may have lost the last change of the tokens. The start then writes this master's copy of them.
-            if current.revision() >= Known::read(&self.server).tokens_revision {
-                let key = crate::pre_shared::record::KEY;
+            let key = crate::pre_shared::record::KEY;
+            if current.revision() >= Known::read(&self.server).tokens_revision
+                && !is_superseded(current, &restored, &key)?
+            {
                 puts.extend(current.get(&key)?.map(|value| (key, value)));
             }
             // A record that is damaged leaves the snapshot's in place.
@@ -278,6 +283,15 @@ impl Restore {
         }
         init_new_cluster(restored, current.own(), &all, current.revision(), puts)
     }
+}
+
+/// Returns whether `current` comes from an earlier restore or reset, and its value of `key` is no newer than that of `restored`. The
+/// revision of such a store was raised, so it exceeds that of a later snapshot of the former cluster.
+fn is_superseded(current: &StoppedMember, restored: &StoppedMember, key: &Bytes) -> Result<bool> {
+    let changed_at = |member: &StoppedMember| -> Result<i64> {
+        Ok(member.range(KeyRange::single(key.clone()))?.first().map_or(0, |found| found.mod_revision))
+    };
+    Ok(current.get(record::KEY)?.is_some() && changed_at(current)? <= changed_at(restored)?)
 }
 
 /// Returns what the master in `server` knows about the version of its keys, for a restore that cannot compare the snapshot with the

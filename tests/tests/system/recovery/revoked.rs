@@ -81,3 +81,33 @@ fn restore_on_a_master_without_a_record_of_its_keys_continues_the_rotation_in_th
     ensure!(keys(&master)? == rotated, "the master's older key has replaced that of the snapshot");
     Ok(())
 }
+
+#[test]
+fn second_restore_on_a_new_machine_takes_the_keys_and_tokens_of_a_later_snapshot() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
+    let server = master.data_dir().join("server");
+    let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
+    on(&master, &["snapshot", "save", &earlier])?;
+    token(&master.kubeconfig(), &["rotate", "--new-token", NEW_TOKEN])?;
+    for rotation in ["rotate-service-account-key", "rotate-ca"] {
+        xebec(&master.kubeconfig(), &["certificate", rotation])?;
+        xebec(&master.kubeconfig(), &["certificate", rotation, "--finish"])?;
+    }
+    let rotated = keys(&master)?;
+    on(&master, &["snapshot", "save", &later])?;
+
+    master.kill()?;
+    fs::remove_dir_all(server)?;
+    on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
+    start(&mut master)?;
+    master.kill()?;
+    on(&master, &["cluster", "restore", &later])?;
+    start(&mut master)?;
+
+    ensure!(keys(&master)? == rotated, "the master has kept the keys of the earlier snapshot");
+    eventually("the new token is accepted", WAIT_TIMEOUT, || {
+        contains(&check_join(&master, NEW_TOKEN)?, "ok       token")
+    })?;
+    contains(&check_join(&master, OLD_TOKEN)?, "ERROR    token")
+}
