@@ -40,9 +40,10 @@ pub(super) fn stage(entry: &Entry) -> Stage {
         ("", "resourcequotas") => Stage::Quota,
         PODS | ("", "replicationcontrollers") | ("apps" | "batch", _) => Stage::Workload,
         ENDPOINTS => Stage::Rest,
-        ("" | "rbac.authorization.k8s.io" | "resource.k8s.io", _) | ("networking.k8s.io", "networkpolicies") => {
-            Stage::Configuration
-        }
+        ("" | "rbac.authorization.k8s.io" | "resource.k8s.io", _)
+        | ("scheduling.k8s.io", "priorityclasses")
+        | ("node.k8s.io", "runtimeclasses")
+        | ("networking.k8s.io", "networkpolicies") => Stage::Configuration,
         _ => Stage::Rest,
     }
 }

@@ -143,3 +143,21 @@ async fn fields_derived_by_admission_and_controllers_survive_an_undo() -> Result
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test]
+async fn undo_restores_a_priority_class_before_the_pod_that_names_it() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &create_namespace(&cluster.api(), "shop").await?;
+    api.create("priorityclasses", json!({"metadata": {"name": "urgent"}, "value": 7})).await?;
+    let mut urgent = pod("web", false);
+    urgent["spec"]["priorityClassName"] = "urgent".into();
+    api.create("pods", urgent).await?;
+    let period = from_now();
+    api.remove("pods/web").await?;
+    api.remove("priorityclasses/urgent").await?;
+
+    undo(&api.in_namespace(""), &period).await?;
+    assert_eq!(api.get("pods/web").await?["spec"]["priority"], 7);
+    cluster.stop().await;
+    Ok(())
+}
