@@ -104,9 +104,12 @@ impl Controller for StatefulSetController {
         let now = self.context.now();
         let features = self.context.options.features;
         let actions = if set.is_deleting() { Vec::new() } else { plan::plan(set, &pods, &revisions, now, features)? };
-        let (mut failure, mut deleted) = (None, HashSet::new());
+        let mut failure: Option<Error> = None;
+        let mut deleted = HashSet::new();
         for action in actions {
-            if failure.is_some() && !plan::follows_failed_creation(set, &action, features) {
+            // A pod that waits for the deletion of its claim does not hold up the other pods of a parallel set.
+            let is_independent = matches!((&failure, &action), (Some(Error::NotReady(_)), Action::Create { .. }));
+            if failure.is_some() && !is_independent && !plan::follows_failed_creation(set, &action, features) {
                 continue;
             }
             if let Err(error) = self.carry_out(set, &revisions, &action).await {

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
@@ -115,5 +115,22 @@ async fn equal_revisions_of_a_daemon_set_are_merged_without_replacing_its_pod() 
     cluster.eventually_list::<ControllerRevision>("default", |all| names(all) == ["w-twin"]).await;
     let is_relabelled = |pod: &Pod| json!(pod.metadata.labels)["controller-revision-hash"] == "twin";
     cluster.eventually("default", &pod, is_relabelled).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn parallel_stateful_set_creates_its_other_pods_while_one_claim_is_being_deleted() {
+    let cluster = Cluster::start().await;
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let held = json!({"metadata": {"name": "data-w-1", "finalizers": ["example.com/hold"]}, "spec": claim});
+    cluster.create_in::<PersistentVolumeClaim>("default", held).await;
+    cluster.delete::<PersistentVolumeClaim>("default", "data-w-1", None).await;
+    // Once its protection is removed, the controllers have seen the deletion.
+    let is_seen = |held: &PersistentVolumeClaim| json!(held.metadata.finalizers) == json!(["example.com/hold"]);
+    cluster.eventually("default", "data-w-1", is_seen).await;
+    let spec = json!({"replicas": 3, "podManagementPolicy": "Parallel",
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]});
+    cluster.create_in::<StatefulSet>("default", workload(spec)).await;
+    cluster.eventually_list::<Pod>("default", |all| names(all) == ["w-0", "w-2"]).await;
     cluster.stop().await;
 }
