@@ -219,14 +219,14 @@ impl Planner<'_> {
     }
 
     /// Deletes the StatefulSet's pods that are not at the revision `update`, from the highest ordinal down to `partition`, as long as at
-    /// most `max_unavailable` of its pods are unavailable. Outdated pods that are already unavailable are deleted first and regardless of
-    /// that limit, so that the StatefulSet can move off a broken revision.
+    /// most `max_unavailable` of its pods are unavailable. Outdated pods that are not ready are deleted first and regardless of
+    /// that limit, so that the StatefulSet can move off a broken revision. A pod that only waits for `minReadySeconds` already serves.
     fn update_within(&mut self, members: &[Option<Arc<Pod>>], partition: usize, update: &str, max_unavailable: usize) {
         let available = members.iter().flatten().filter(|pod| self.available(pod)).count();
         let allowed = max_unavailable.saturating_sub(members.len() - available);
         let outdated = members.iter().skip(partition).rev().flatten();
         let outdated = outdated.filter(|pod| revision(pod) != update && !pod.is_deleting() && !is_terminal(pod));
-        let (working, broken): (Vec<_>, Vec<_>) = outdated.cloned().partition(|pod| self.available(pod));
+        let (working, broken): (Vec<_>, Vec<_>) = outdated.cloned().partition(|pod| is_ready(pod));
         let deleted = broken.into_iter().chain(working.into_iter().take(allowed));
         self.actions.extend(deleted.map(Action::Delete));
     }
@@ -468,6 +468,14 @@ mod tests {
         for (pods, expected) in table {
             check(&set(3, "Parallel", json!({"maxUnavailable": 2})), pods, expected);
         }
+    }
+
+    #[test]
+    fn stateful_set_update_spares_ready_pods_that_wait_for_min_ready_seconds() {
+        let mut set = set(3, "Parallel", json!({"maxUnavailable": 1}));
+        set.spec.min_ready_seconds = Some(60);
+        check(&set, &["0:old:ready", "1:old:ready", "2:old:ready"], "");
+        check(&set, &["0:old:ready", "1:old:unready", "2:old:ready"], "-1");
     }
 
     #[test]
