@@ -4,8 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
 
-# A minimal toolchain has neither.
-{ cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
+install_rust_linters
 echo "==> rustfmt"
 cargo fmt --all --check
 echo "==> clippy"

@@ -19,6 +19,11 @@ cargo_tool() {
     from_conda "cargo-$1" || cargo install --locked --debug "cargo-$1" --root "$TOOLS/cargo-$1"
 }
 
+# A minimal toolchain, which scripts/setup.sh installs, has neither rustfmt nor clippy.
+install_rust_linters() {
+    { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
+}
+
 # install_packages NAME...: installs Debian's packages, unless all are there.
 install_packages() {
     ! dpkg --status "$@" >/dev/null 2>&1 || return 0
