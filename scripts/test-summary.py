@@ -87,7 +87,7 @@ def print_outcomes(tests: list[Test], skips: list[str]) -> None:
             outcomes["failed"] += 1
         elif str(test) in skipped:
             outcomes["skipped"] += 1
-        else:
+        elif not test.binary.startswith("@setup-script:"):
             outcomes["passed"] += 1
     print_failures(tests)
     print(f"==> {outcomes['passed']} passed, {outcomes['skipped']} skipped in whole or in part, {outcomes['failed']} failed")
