@@ -13,8 +13,8 @@ shift
 cargo_tool nextest
 install_rust_linters
 set_test_limits
-options=(--config .config/check.toml --package workspace-hack --package "$crate" --tests)
+options=(--config .config/check.toml --package workspace-hack --package "$crate")
 # Some crates have no tests, but a filter that matches none is a mistake.
 if [ $# = 0 ]; then no_tests=warn; else no_tests=fail; fi
-cargo nextest run --cargo-profile quick "${options[@]}" --no-tests="$no_tests" "$@"
-cargo clippy --profile quick "${options[@]}" -- -D warnings
+cargo nextest run --cargo-profile quick "${options[@]}" --tests --no-tests="$no_tests" "$@"
+cargo clippy --profile quick "${options[@]}" --all-targets -- -D warnings
