@@ -37,6 +37,8 @@ use crate::support::{Backoff, Meta, node_name};
 
 /// The `source.component` of the Events that the PersistentVolume binder records.
 const SOURCE: &str = "persistentvolume-controller";
+/// How soon a claim is tried again if its pod names a Node that has not registered. That ends when the pod is garbage collected.
+const NODE_RETRY: Duration = Duration::from_secs(2);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let last_events = Arc::default();
@@ -158,12 +160,16 @@ impl Binder {
         let mut pods = self.pods.by_index(BY_CLAIM, &key.to_string());
         pods.retain(|pod| uses_volumes(pod));
         let placed = pods.iter().map(|pod| node_name(pod)).find(|n| !n.is_empty());
+        let node = placed.and_then(|node| self.nodes.get(&ObjectKey::new("", node)));
+        if placed.is_some() && node.is_none() {
+            self.queue.add_after(key.clone(), NODE_RETRY);
+        }
         Ok(View {
             named: None,
             volumes,
             class: class.and_then(|class| self.classes.get(&ObjectKey::new("", class))),
             default_class: claim::default_class(&self.classes.list()),
-            node: placed.and_then(|node| self.nodes.get(&ObjectKey::new("", node))),
+            node,
             pods,
         })
     }

@@ -155,16 +155,18 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
     let cluster = Cluster::start().await;
-    let lost = json!({"metadata": {"name": "lost"}});
-    cluster.create::<Node>(lost).await;
     let class = json!({"metadata": {"name": "here"}, "provisioner": "local.xebec.io",
         "volumeBindingMode": "WaitForFirstConsumer"});
     cluster.create::<StorageClass>(class).await;
-    let data = claim("data", json!({"storageClassName": "here"}));
-    cluster.create_in::<PersistentVolumeClaim>("default", data).await;
     let pod = json!({"metadata": {"name": "user"}, "spec": {"nodeName": "lost", "containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}});
     cluster.create_in::<Pod>("default", pod).await;
+    let data = claim("data", json!({"storageClassName": "here"}));
+    cluster.create_in::<PersistentVolumeClaim>("default", data).await;
+    // The Node registers only after the binder has looked for it.
+    let waits = |all: &[Event]| all.iter().any(|event| event.reason.as_deref() == Some("WaitForFirstConsumer"));
+    cluster.eventually_list::<Event>("default", waits).await;
+    cluster.create::<Node>(json!({"metadata": {"name": "lost"}})).await;
     let refused = |times: i32| {
         move |all: &[Event]| {
             let mut messages = all.iter().filter(|event| event.count >= Some(times));
