@@ -263,3 +263,20 @@ async fn conversion_webhook_that_is_added_after_the_storage_version_changed_gets
         assert_eq!(server.get(&format!("{NEW}/a")).await.expect("an object")["spec"], spec);
     }
 }
+
+#[tokio::test]
+async fn conversion_webhook_gets_an_object_with_the_defaults_of_its_stored_version() {
+    let (server, webhook) = (start().await, converter(Arc::default()).await);
+    let mut last = crates(&webhook);
+    let mut first = last.clone();
+    first["spec"]["versions"][0]["storage"] = true.into();
+    first["spec"]["versions"][1]["storage"] = false.into();
+    define(&server, &first).await;
+    create(&server, OLD, "a", 7).await;
+    let (_, field) = NAMES[0];
+    server.merge(&format!("{OLD}/a"), &json!({"spec": {field: null}})).await.expect("changed");
+    let schema = &mut last["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    schema["properties"]["spec"]["properties"][field]["default"] = 5.into();
+    server.merge(&format!("{CRDS}/crates.example.com"), &last).await.expect("changed");
+    assert_eq!(server.get(&format!("{NEW}/a")).await.expect("an object")["spec"], json!({"amount": 5}));
+}

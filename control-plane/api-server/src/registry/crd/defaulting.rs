@@ -20,6 +20,7 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
     match crd.spec.storage_version() {
         Some(version) if was_changed => crd.cache.present(Some(Arc::new(CurrentSchema {
             version: version.clone(),
+            versions: crd.spec.versions.clone(),
             since: crd.object.revision,
             has_webhook: !matches!(crd.spec.conversion, Conversion::None),
         }))),
@@ -31,6 +32,7 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
 struct CurrentSchema {
     /// The CRD's storage version.
     version: Arc<Version>,
+    versions: Vec<Arc<Version>>,
     /// The revision of the CRD. Later objects were written under this schema.
     since: Revision,
     has_webhook: bool,
@@ -44,11 +46,13 @@ impl Presentation for CurrentSchema {
         // An earlier schema may have pruned what this one keeps.
         let reverted = as_stored(object);
         let stored = reverted.as_deref().unwrap_or(object);
-        // What a webhook has to convert stays as it is until somebody asks for it.
-        if self.has_webhook && !is_stored_in(&self.version, stored) {
-            return reverted;
-        }
-        let shown = with_defaults(&self.version, stored, budget);
+        // What a webhook has to convert stays in its version until somebody asks for it.
+        let version = if self.has_webhook {
+            self.versions.iter().find(|version| is_stored_in(version, stored))
+        } else {
+            Some(&self.version)
+        };
+        let shown = version.and_then(|version| with_defaults(version, stored, budget));
         shown.or(reverted).filter(|shown| shown.json() != object.json())
     }
 }
