@@ -264,10 +264,8 @@ impl Restore {
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
-            let (own, bundle_key) = (Bundle::read(&self.server)?, Bytes::from_static(stored_keys::KEY));
-            let is_retired = own.trusts_ca_retired_by(&self.bundle).unwrap_or(false);
-            if !is_retired && !is_superseded(current, &restored, &bundle_key)? {
-                puts.push((bundle_key, stored_keys::encrypted(&self.server, &own)?));
+            if let Some(keys) = self.newer_keys(current, &restored)? {
+                puts.push((Bytes::from_static(stored_keys::KEY), stored_keys::encrypted(&self.server, &keys)?));
             }
             // A damaged store may have lost the last change of the tokens. The start then writes this master's copy of them.
             let key = crate::pre_shared::record::KEY;
@@ -282,6 +280,23 @@ impl Restore {
             puts.extend(record.map(|value| (settings::KEY, value)));
         }
         init_new_cluster(restored, current.own(), &all, current.revision(), puts)
+    }
+
+    /// Returns the keys that replace those of the snapshot, or `None` if this master has no newer ones.
+    fn newer_keys(&self, current: &StoppedMember, restored: &StoppedMember) -> Result<Option<Bundle>> {
+        let own = Bundle::read(&self.server)?;
+        if !own.trusts_ca_retired_by(&self.bundle).unwrap_or(false) {
+            let is_older = is_superseded(current, restored, &Bytes::from_static(stored_keys::KEY))?;
+            return Ok((!is_older).then_some(own));
+        }
+        if !self.bundle.has_retired_key(&self.server)? {
+            return Ok(None);
+        }
+        // The snapshot has the newer CA, and this master the newer service-account key.
+        let is_of_ca = |(name, _): &(String, String)| name.starts_with("ca");
+        let ca = self.bundle.rotated()?.into_iter().filter(is_of_ca);
+        let files = own.rotated()?.into_iter().filter(|file| !is_of_ca(file)).chain(ca).collect();
+        Ok(Some(own.with_rotated(&files)))
     }
 }
 

@@ -111,3 +111,32 @@ fn second_restore_on_a_new_machine_takes_the_keys_and_tokens_of_a_later_snapshot
     })?;
     contains(&check_join(&master, OLD_TOKEN)?, "ERROR    token")
 }
+
+#[test]
+fn second_restore_takes_the_snapshots_newer_ca_and_keeps_the_masters_newer_service_account_key() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
+    let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
+    let rotate = |master: &Machine, rotation: &str| {
+        xebec(&master.kubeconfig(), &["certificate", rotation])?;
+        xebec(&master.kubeconfig(), &["certificate", rotation, "--finish"])?;
+        keys(master)
+    };
+    on(&master, &["snapshot", "save", &earlier])?;
+    let with_new_ca = rotate(&master, "rotate-ca")?;
+    on(&master, &["snapshot", "save", &later])?;
+
+    master.kill()?;
+    fs::remove_dir_all(master.data_dir().join("server"))?;
+    on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
+    start(&mut master)?;
+    let with_new_key = rotate(&master, "rotate-service-account-key")?;
+    master.kill()?;
+    on(&master, &["cluster", "restore", &later])?;
+    start(&mut master)?;
+
+    let restored = keys(&master)?;
+    ensure!(restored[..2] == with_new_ca[..2], "the revoked CA has stayed");
+    ensure!(restored[2] == with_new_key[2], "the revoked service-account key is back");
+    Ok(())
+}
