@@ -86,7 +86,8 @@ async fn keep_one(store: &Store, name: &str, api: SocketAddr, lease: &mut i64) -
     while !has_stepped_back(store) {
         ticks.tick().await;
         // A master that ran under the same name by mistake has taken the key along with its own lease.
-        if store.lease_keep_alive(*lease).await?.ttl <= 0 || store.range_serializable(&own)?.kvs.is_empty() {
+        let is_gone = || store.range_serializable(&own).is_ok_and(|found| found.kvs.is_empty());
+        if store.lease_keep_alive(*lease).await?.ttl <= 0 || is_gone() {
             return Err(Error::LeaseNotFound);
         }
     }
