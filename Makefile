@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build testbed check test test-long test-cargo-install coverage check-costs lint setup kubectl images package root
+.PHONY: up down ha ha-down clean-data build testbed check test test-long test-cargo-install coverage check-costs lint setup kubectl images package release root
 SHELL = /bin/bash
 
 # sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
@@ -57,6 +57,10 @@ testbed: setup
 
 package: setup
 	@packaging/package.sh
+
+# All steps, or some: `make release STEPS="notes package"`.
+release:
+	@scripts/release.sh $(STEPS)
 
 images:
 	@scripts/build-example-image.sh "$(CARGO_TARGET_DIR)/xebec-example.tar"

@@ -7,8 +7,21 @@ on:
 permissions:
   contents: read
 
+env:
+  TAG: ${{ github.ref_name }}
+
+# Each job runs steps of `make release`. Only what needs GitHub is written here.
 jobs:
+  # A wrong tag or an empty changelog fails here, before the long jobs start.
+  notes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+      - run: make release STEPS=notes
+
   package:
+    needs: notes
     strategy:
       matrix:
         include:
@@ -21,25 +34,16 @@ jobs:
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
-      - name: The tag names the version
-        run: grep -x "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
-      - name: Fetch crictl, which neither Debian nor conda-forge has
-        run: |
-          version=v1.36.0
-          url=https://github.com/kubernetes-sigs/cri-tools/releases/download/$version/crictl-$version-linux-$(dpkg --print-architecture).tar.gz
-          cd /opt
-          curl --fail --silent --show-error --location --output crictl.tar.gz "$url" --output crictl.sha256 "$url.sha256"
-          echo "$(cut -c 1-64 crictl.sha256)  crictl.tar.gz" | sha256sum --check
-          tar --extract --no-same-owner --file crictl.tar.gz crictl
       # The profile is left beside the packages, so it is published and signed with them.
-      - run: git config --global --add safe.directory "$PWD" && CRICTL=/opt/crictl make kubectl package PGO=yes
+      - run: git config --global --add safe.directory "$PWD" && make release STEPS=package
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
           path: dist/xebec[-_]*
 
   gate:
+    needs: notes
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -51,16 +55,15 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 .ci/run
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make release STEPS=gate
 
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v4
-      - uses: EmbarkStudios/cargo-deny-action@v2
-        with:
-          command: check advisories
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make release STEPS=advisories
 
   # Runs nodes from the very files that are published.
   test-packages:
@@ -79,7 +82,7 @@ jobs:
         with:
           name: ${{ matrix.arch }}
           path: dist
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_PACKAGES=$PWD/dist" make test-long PARTS=platforms
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" make release STEPS=platforms
 
   # Compares the binary that is published with the one that the last release published. If it published none, both versions are built here.
   costs:
@@ -100,32 +103,20 @@ jobs:
         with:
           name: x86_64
           path: dist
-      - name: Unpack both binaries
+      - name: Download the last release's archive, if it was published
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          read -r last commit < <(sed -n 's/^## \(.*\) (commit \(.*\))$/\1 \2/p' CHANGELOG.md)
-          mkdir released new
+          read -r last < <(sed -n 's/^## \(.*\) (commit .*)$/\1/p' CHANGELOG.md)
           published=$(gh release list --json tagName --jq '.[].tagName')
           if grep -qxF "v$last" <<<"$published"; then
-            gh release download "v$last" --pattern "xebec-$last-x86_64.tar.gz" --dir dist
-            tar --extract --strip-components 1 --directory released --file "dist/xebec-$last-x86_64.tar.gz"
-            tar --extract --strip-components 1 --directory new --file "dist/xebec-${GITHUB_REF_NAME#v}-x86_64.tar.gz"
-          else
-            mkdir "$RUNNER_TEMP/last"
-            git archive "$commit" | tar --extract --directory "$RUNNER_TEMP/last"
-            build() { # build SOURCES NAME
-              sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" make -C "$1" build "CARGO_TARGET_DIR=$RUNNER_TEMP/target-$2"
-              install -D "$RUNNER_TEMP/target-$2/release/xebec" "$2/bin/xebec"
-            }
-            build "$RUNNER_TEMP/last" released
-            # The packaged binary is profile-guided, which would hide a regression against a build without a profile.
-            build . new
+            gh release download "v$last" --pattern "xebec-$last-x86_64.tar.gz" --dir "$RUNNER_TEMP"
+            echo "RELEASED_ARCHIVE=$RUNNER_TEMP/xebec-$last-x86_64.tar.gz" >>"$GITHUB_ENV"
           fi
-      - run: sudo apt-get update && sudo apt-get install --yes valgrind
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" COSTS=${{ matrix.cost }} make check-costs RELEASED=released/bin/xebec NEW=new/bin/xebec
+      - run: sudo --preserve-env=HOME,PATH,CI,RELEASED_ARCHIVE env "PATH=$PATH" COSTS=${{ matrix.cost }} make release STEPS=costs
 
   reference:
+    needs: notes
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
@@ -134,11 +125,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
-      - name: Fetch the published programs for the reference cluster
-        run: |
-          command -v skopeo || { sudo apt-get update && sudo apt-get install --yes skopeo; }
-          scripts/fetch-reference-programs.sh ~/reference-programs
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 "REFERENCE_PROGRAMS=$HOME/reference-programs" make test-long PARTS=reference
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make release STEPS=reference
 
   publish:
     needs: [gate, advisories, test-packages, costs, reference]
@@ -164,18 +151,14 @@ jobs:
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           podman manifest create release
           for archive in "$PWD"/dist/xebec-image-*.tar; do podman manifest add release "oci-archive:$archive"; done
-          podman manifest push --all --digestfile digest release "docker://$image:${GITHUB_REF_NAME#v}"
-          cosign sign --yes --recursive "$image@$(cat digest)"
+          podman manifest push --all --digestfile "$RUNNER_TEMP/digest" release "docker://$image:${TAG#v}"
+          cosign sign --yes --recursive "$image@$(cat "$RUNNER_TEMP/digest")"
           sed -i "s,localhost/xebec:,$image:," dist/xebec-compose.yaml
-      - name: Add the installer, and sign the checksums of all files
-        run: |
-          url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME
-          sed "s,@RELEASE_URL@,$url," packaging/install.sh >dist/install.sh
-          cd dist && sha256sum xebec[-_]* install.sh >SHA256SUMS
-          cosign sign-blob --yes --bundle SHA256SUMS.bundle SHA256SUMS
-      - name: Publish, with this version's part of the changelog
+      - run: make release STEPS="notes checksums" "RELEASE_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$TAG"
+      - name: Sign the checksums, and publish
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          awk -v version="${GITHUB_REF_NAME#v}" '/^## /{ on = index($2, version) == 1; next } on' CHANGELOG.md >notes.md
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md dist/*
+          cd dist
+          cosign sign-blob --yes --bundle SHA256SUMS.bundle SHA256SUMS
+          gh release create "$TAG" --verify-tag --notes-file notes.md xebec[-_]* install.sh SHA256SUMS SHA256SUMS.bundle
