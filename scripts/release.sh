@@ -55,7 +55,7 @@ step_package() {
     ! compgen -G 'dist/xebec[-_]*' >/dev/null || fail "dist/ has files of an earlier build, which would be published too: remove them"
     [ -n "${CRICTL-}" ] || scripts/fetch-crictl.sh "$work"
     CRICTL=${CRICTL:-$work/crictl} PGO=${PGO-yes} make kubectl package OUT=dist
-    require_packages
+    [ -s "$archive" ] || fail "'make package' did not write $archive"
 }
 
 step_platforms() {
