@@ -6,7 +6,7 @@
 use super::ProxyConfig;
 use super::ProxyMode;
 use super::iptables::{
-    self, DNAT_JUMPS, JUMPS, MARKER_COMMENT,
+    self, DNAT_JUMPS, DNS_JUMPS, JUMPS, MARKER_COMMENT,
     text::{Chains, Tables},
 };
 use super::nftables::{Table, table_name};
@@ -48,7 +48,7 @@ impl Rules {
                 let saved = Saved::parse(&text);
                 let moves = DNAT_JUMPS.map(|jump| saved.move_behind_owner(jump)).concat();
                 restore(family, &format!("*nat\n{moves}COMMIT\n")).await?;
-                for jump in JUMPS {
+                for jump in JUMPS.into_iter().chain(DNS_JUMPS) {
                     ensure(family, jump).await?;
                 }
                 remove_nftables(family).await;
@@ -136,7 +136,7 @@ async fn remove_iptables(family: IpFamily) {
         return;
     }
     let removed = async {
-        for jump in JUMPS {
+        for jump in JUMPS.into_iter().chain(DNS_JUMPS) {
             remove(family, jump).await?;
         }
         restore(family, &Tables::default().since(&Tables::left_behind(&saved))).await
@@ -235,6 +235,7 @@ fn is_whole(text: &str, rules: Option<&Rules>) -> bool {
             has("nat", &tables.nat)
                 && has("filter", &tables.filter)
                 && DNAT_JUMPS.iter().all(|jump| saved.is_behind_owner(*jump))
+                && DNS_JUMPS.iter().all(|jump| saved.has(*jump))
         }
         _ => true,
     };

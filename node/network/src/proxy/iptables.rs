@@ -28,6 +28,7 @@ const NODE_PORTS: &str = "KUBE-NODEPORTS";
 const POSTROUTING: &str = "KUBE-POSTROUTING";
 const MARK_MASQUERADE: &str = "KUBE-MARK-MASQ";
 const REJECT: &str = "KUBE-REJECT";
+const DNS: &str = "XEBEC-DNS";
 
 /// The jump rules from the host's chains to ours, each as table, chain and rule.
 pub(super) const JUMPS: [[&str; 3]; 6] = [
@@ -40,6 +41,10 @@ pub(super) const JUMPS: [[&str; 3]; 6] = [
 ];
 /// The jumps that come after the owner's DNAT rules.
 pub(super) const DNAT_JUMPS: [[&str; 3]; 2] = [JUMPS[0], JUMPS[1]];
+/// The jumps that come before them, because a rule for all local addresses, as for a port that Docker publishes, matches the address of the
+/// cluster DNS too.
+pub(super) const DNS_JUMPS: [[&str; 3]; 2] = [["nat", "PREROUTING", TO_DNS], ["nat", "OUTPUT", TO_DNS]];
+const TO_DNS: &str = "-m comment --comment xebec-dns -j XEBEC-DNS";
 const NEW_CONNECTIONS: &str = "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
 /// The iptables comment that marks rules as those of Xebec's service proxy, and not those of a kube-proxy.
 pub(super) const MARKER_COMMENT: &str = "xebec-services";
@@ -100,6 +105,11 @@ impl Builder<'_> {
         // From outside to a cluster IP: the response must come back through this node.
         for services in &self.config.service_cidrs {
             self.nat(SERVICES, format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}"));
+        }
+        self.tables.nat.entry(DNS.into()).or_default();
+        if let Some(dns) = self.config.cluster_dns {
+            self.nat(DNS, format!("-d {dns} -j {SERVICES}"));
+            self.nat(DNS, format!("-d {dns} -j ACCEPT"));
         }
         self.tables.nat.entry(NODE_PORTS.into()).or_default();
         self.nat(MARK_MASQUERADE, "-j MARK --or-mark 0x4000".into());

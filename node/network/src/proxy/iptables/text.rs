@@ -16,7 +16,8 @@ pub(in crate::proxy) struct Tables {
 }
 
 /// The service proxy's fixed iptables chains, which exist whatever the Services are, each with its table. A name may occur in both tables.
-const BASE_CHAINS: [(&str, &str); 6] = [
+const BASE_CHAINS: [(&str, &str); 7] = [
+    ("nat", "XEBEC-DNS"),
     ("nat", "KUBE-SERVICES"),
     ("nat", "KUBE-NODEPORTS"),
     ("nat", "KUBE-POSTROUTING"),

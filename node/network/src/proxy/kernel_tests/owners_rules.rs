@@ -183,13 +183,14 @@ fn port_53_published_by_docker_does_not_capture_queries_to_the_cluster_dns() {
     let address = IpAddr::from([10, 43, 0, 10]);
     let redirect = HostPort { host_ip: Some(address), pod_ip: address, ..udp_host_port(53, 0) };
     // The DNS has another port if Docker has bound port 53 first.
-    for (port, redirects) in [(53, Vec::new()), (8080, vec![redirect])] {
-        let testbed = Testbed::new(ProxyMode::Nftables, false);
+    let cases = |mode| [(mode, 53, Vec::new()), (mode, 8080, vec![redirect.clone()])];
+    for (mode, port, redirects) in [ProxyMode::Nftables, ProxyMode::Iptables].into_iter().flat_map(cases) {
+        let testbed = Testbed::new(mode, false);
         let dns = testbed.node.run(move || UdpSocket::bind(SocketAddr::new(address, port)).expect("a free port"));
         dns.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-        testbed.serve(web(), &[0], redirects);
         let rule = "-m addrtype --dst-type LOCAL -p udp --dport 53 -j DNAT --to-destination 10.42.0.3:8080";
         testbed.node.sh(&format!("iptables -w -t nat -A PREROUTING {rule} && iptables -w -t nat -A OUTPUT {rule}"));
+        testbed.serve(web(), &[0], redirects);
         for client in [&testbed.pods[0], &*testbed.node] {
             talker(client, "10.43.0.10:53").send(b"?").expect("send");
             dns.recv_from(&mut [0; 16]).expect("the query arrives");
