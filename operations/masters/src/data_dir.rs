@@ -24,11 +24,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fails if the data directory belongs to k3s, or was last used by a version of Xebec that is too new for this program.
 pub fn check(data_dir: &Path) -> Result<()> {
-    ensure!(
-        !OF_K3S.iter().any(|name| data_dir.join(name).exists()),
-        "{} is the data directory of k3s: give another --data-dir; `xebec import` takes its cluster over",
-        data_dir.display()
-    );
+    refuse_k3s(data_dir)?;
     for part in PARTS {
         let folder = data_dir.join(part);
         if let Some(last) = recorded(&folder)? {
@@ -36,6 +32,15 @@ pub fn check(data_dir: &Path) -> Result<()> {
                 .with_context(|| format!("{} was last used by Xebec {last}", folder.display()))?;
         }
     }
+    Ok(())
+}
+
+fn refuse_k3s(data_dir: &Path) -> Result<()> {
+    ensure!(
+        !OF_K3S.iter().any(|name| data_dir.join(name).exists()),
+        "{} is the data directory of k3s: give another --data-dir; `xebec import` takes its cluster over",
+        data_dir.display()
+    );
     Ok(())
 }
 
@@ -81,8 +86,10 @@ pub fn record_version(data_dir: &Path, part: &str) -> Result<()> {
     }
 }
 
-/// Locks the data directory, which keeps servers and agents out while the returned file is open. Fails if a server or agent runs there.
+/// Locks the data directory, which keeps servers and agents out while the returned file is open. Fails if a server or agent runs there,
+/// or if it belongs to k3s, which takes no such lock.
 pub fn seize(data_dir: &Path) -> Result<File> {
+    refuse_k3s(data_dir)?;
     let name = data_dir.display();
     let directory = File::open(data_dir).with_context(|| format!("cannot open {name}"))?;
     let (sender, seized) = std::sync::mpsc::channel();
@@ -94,6 +101,14 @@ pub fn seize(data_dir: &Path) -> Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_directory_of_k3s_is_not_seized_for_a_purge() {
+        let data_dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(data_dir.path().join("server/cred")).unwrap();
+        let error = seize(data_dir.path()).unwrap_err();
+        assert!(error.to_string().contains("data directory of k3s"), "{error}");
+    }
 
     #[test]
     fn data_directory_last_used_by_k3s_or_by_a_much_newer_xebec_is_rejected() {
