@@ -9,9 +9,10 @@ use crate::policy::{Peer, Policy, Protocol};
 use crate::state::State;
 
 impl State {
-    /// Returns the policies that allow queries to the cluster DNS by a selector, while no rule for the same pods allows its `address`. The
-    /// state must contain the namespace `kube-system`.
-    pub fn policies_that_need_dns_pods(&self, address: IpAddr) -> Vec<&Policy> {
+    /// Returns the policies that allow queries to the cluster DNS by a selector, while no rule for the same pods allows its `address`. That
+    /// address is the node's, and `blocks_match_node` tells whether an `ipBlock` can allow it. The state must contain the namespace
+    /// `kube-system`.
+    pub fn policies_that_need_dns_pods(&self, address: IpAddr, blocks_match_node: bool) -> Vec<&Policy> {
         let dns = Pod::cluster_dns(vec![address]);
         let to = Endpoint { ip: address, pod: Some(&dns) };
         let query = Connection { from: to, to, protocol: Protocol::Udp, port: 53, is_from_own_node: false };
@@ -22,7 +23,7 @@ impl State {
             };
             Vec::from_iter(self.policies.values().filter(allows))
         };
-        let by_address = allowing(&|peer| peer.contains(address));
+        let by_address = allowing(&|peer| if blocks_match_node { peer.contains(address) } else { *peer == Peer::Any });
         let mut policies = allowing(&|peer| self.peer_selects(peer, &dns));
         policies.retain(|policy| !by_address.iter().any(|other| covers(other, policy)));
         policies

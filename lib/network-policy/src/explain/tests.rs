@@ -162,6 +162,7 @@ fn addresses_of_finished_pods_and_host_network_pods_are_ignored_for_network_poli
 fn policy_needs_dns_pods_if_only_a_selector_allows_the_cluster_dns() {
     let rule = |to: Value, port: u16| json!({"egress": [{"to": to, "ports": [{"protocol": "UDP", "port": port}]}]});
     let pods = |name: &str| json!([{"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": name}}}]);
+    let address = DNS.parse().unwrap();
     let usual = || rule(pods("kube-dns"), 53);
     for (specs, expected) in [
         (vec![usual()], 1),
@@ -171,6 +172,9 @@ fn policy_needs_dns_pods_if_only_a_selector_allows_the_cluster_dns() {
         (vec![rule(pods("pi-hole"), 53)], 0),
         (vec![json!({"policyTypes": ["Egress"]})], 0),
     ] {
-        assert_eq!(cluster(&specs).policies_that_need_dns_pods(DNS.parse().unwrap()).len(), expected, "{specs:?}");
+        assert_eq!(cluster(&specs).policies_that_need_dns_pods(address, false).len(), expected, "{specs:?}");
     }
+    let with_block = cluster(&[usual(), rule(json!([{"ipBlock": {"cidr": "0.0.0.0/0"}}]), 53)]);
+    assert_eq!(with_block.policies_that_need_dns_pods(address, true).len(), 0);
+    assert_eq!(with_block.policies_that_need_dns_pods(address, false).len(), 1);
 }

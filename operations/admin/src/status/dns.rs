@@ -30,11 +30,13 @@ pub(super) async fn note(client: &Client) -> Result<Option<String>> {
     for policy in Api::<NetworkPolicy>::all(client.clone()).list(&ListParams::default()).await? {
         state.apply(Update::Policy((&policy).into()));
     }
-    let policies = state.policies_that_need_dns_pods(address);
+    let namespaced = cilium_policies(client, "CiliumNetworkPolicy").await?;
+    let clusterwide = cilium_policies(client, "CiliumClusterwideNetworkPolicy").await?;
+    // Cilium applies no `ipBlock` to the addresses of the node.
+    let has_cilium = namespaced.is_some();
+    let policies = state.policies_that_need_dns_pods(address, !has_cilium);
     let mut names = Vec::from_iter(policies.iter().map(|policy| format!("NetworkPolicy {}", policy.key)));
-    for kind in ["CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy"] {
-        names.extend(cilium_policies(client, kind).await?);
-    }
+    names.extend(namespaced.into_iter().chain(clusterwide).flatten());
     if names.is_empty() {
         return Ok(None);
     }
@@ -49,16 +51,16 @@ pub(super) async fn note(client: &Client) -> Result<Option<String>> {
     )))
 }
 
-/// Returns the names of Cilium's policies of this kind that select CoreDNS's pods as a destination.
-async fn cilium_policies(client: &Client, kind: &str) -> Result<Vec<String>> {
+/// Returns the names of Cilium's policies of this kind that select CoreDNS's pods as a destination, or `None` if the kind is unknown.
+async fn cilium_policies(client: &Client, kind: &str) -> Result<Option<Vec<String>>> {
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("cilium.io", "v2", kind));
     let policies = match Api::<DynamicObject>::all_with(client.clone(), &resource).list(&ListParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Vec::new()),
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
         policies => policies?,
     };
     let name =
         |policy: &DynamicObject| format!("{kind} {}", Key::from(&policy.metadata).to_string().trim_start_matches('/'));
-    Ok(policies.iter().filter(|policy| selects_dns_pods(&policy.data)).map(name).collect())
+    Ok(Some(policies.iter().filter(|policy| selects_dns_pods(&policy.data)).map(name).collect()))
 }
 
 fn selects_dns_pods(policy: &Value) -> bool {
