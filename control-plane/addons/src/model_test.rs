@@ -26,8 +26,8 @@ const FILES: [&str; 4] = ["a.yaml", "b.yml", "c.yaml", "d.json"];
 /// The names of the test's ConfigMaps that may be pruned.
 const PLAIN: [&str; 6] = ["p1", "p2", "p3", "p4", "p5", "p6"];
 /// The names of the test's ConfigMaps that must not be pruned. The first was created by a user. The second has only the annotation that
-/// Xebec 0.3 put on add-on objects. The other two own a PersistentVolumeClaim, directly or indirectly.
-const PROTECTED: [&str; 4] = ["adopted", "marked", "owner", "indirect-owner"];
+/// Xebec 0.3 put on add-on objects. The next two own a PersistentVolumeClaim, directly or indirectly. Flux has taken over the last.
+const PROTECTED: [&str; 5] = ["adopted", "marked", "owner", "indirect-owner", "in-git"];
 const MAPS: &str = "default/configmaps";
 
 type Names = BTreeSet<&'static str>;
@@ -96,6 +96,9 @@ impl World {
             claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
             world.cluster.call(Verb::Post, "default/persistentvolumeclaims", claim).await;
         }
+        let mut in_git = world.cluster.list(MAPS).await.into_iter().find(|map| map.name() == "in-git").unwrap();
+        in_git["metadata"]["labels"]["kustomize.toolkit.fluxcd.io/name"] = "cluster".into();
+        world.cluster.call(Verb::Put, &format!("{MAPS}/in-git"), in_git).await;
         world.snapshot = (world.cluster.snapshot().await, world.applied.clone());
         world
     }

@@ -49,7 +49,7 @@ impl<'a> Pruner<'a> {
         // Data come first: whoever reads the reason is about to delete the object by hand.
         let reason = if let Some(reason) = self.risk_to_data(id, &live).await? {
             reason
-        } else if !is_created(&live) || live.annotation("meta.helm.sh/release-name").is_some() {
+        } else if !is_created(&live) || has_other_manager(&live) {
             Reason::Adopted
         } else if !is_confirmed {
             Reason::Unconfirmed
@@ -110,6 +110,14 @@ impl<'a> Pruner<'a> {
         let list = self.api.get_json(&path).await?;
         Ok(list.is_null() || !list.list(&["items"]).is_empty())
     }
+}
+
+/// Returns whether Helm, Flux or Argo CD has marked the object as its own. Field managers do not tell that, because controllers apply
+/// fields too, such as the CA of a webhook.
+fn has_other_manager(object: &Value) -> bool {
+    object.annotation("meta.helm.sh/release-name").is_some()
+        || object.label("kustomize.toolkit.fluxcd.io/name").is_some()
+        || object.annotation("argocd.argoproj.io/tracking-id").is_some()
 }
 
 /// Returns whether the object is a custom resource with a finalizer.

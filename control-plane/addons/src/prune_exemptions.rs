@@ -22,7 +22,7 @@ pub enum Reason {
 impl Reason {
     pub fn text(self) -> &'static str {
         match self {
-            Self::Adopted => "the add-on is not known to have created it, or Helm manages it",
+            Self::Adopted => "the add-on is not known to have created it, or Helm, Flux or Argo CD manages it",
             Self::HoldsData => "it may hold data",
             Self::OwnsData => "it owns a volume claim or other data",
             Self::Finalizer => "its finalizer may delete data",

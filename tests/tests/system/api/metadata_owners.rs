@@ -158,6 +158,8 @@ const MARKS: &[(&str, End)] = &[
     ("local.xebec.io/unused-volumes", By(VOLUME_REPORT)),
     ("local.xebec.io/used-volumes", By(VOLUME_REPORT)),
     ("networking.k8s.io/service-cidr-finalizer", By("control-plane/controllers/src/service_cidr.rs")),
+    ("argocd.argoproj.io/tracking-id", User),
+    ("kustomize.toolkit.fluxcd.io/name", User),
     ("meta.helm.sh/release-name", User),
     ("meta.helm.sh/release-namespace", User),
     ("node-role.kubernetes.io/control-plane", By("control-plane/src/own_node.rs")),
