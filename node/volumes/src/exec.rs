@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output, Stdio};
 
 use node_core::path_calls::on_own_thread;
 use node_io::find_program;
+use rustix::process::{Pid, Signal, kill_process_group};
 use tonic::Status;
 
 use super::driver::Result;
@@ -72,6 +73,28 @@ fn end(program: &str, command: &mut Command) -> Result<(i32, String)> {
     Ok((code, complaint(program, &output.status.to_string(), &message)))
 }
 
+/// Runs a program to its end. Dropping the future kills the program together with its children: `mount` leaves the work to a helper, which
+/// would otherwise still mount the volume when a hung server returns.
+pub(super) async fn output_or_kill(command: Command) -> std::io::Result<Output> {
+    let mut command = tokio::process::Command::from(command);
+    let child = command.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut group = ProcessGroup(child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())));
+    let output = child.wait_with_output().await?;
+    group.0.take();
+    Ok(output)
+}
+
+/// Kills a process group when it is dropped.
+struct ProcessGroup(Option<Pid>);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
 /// Formats the error output `message` of a failed program as one line, `PROGRAM: MESSAGE`. If `message` is empty, `ended` is used instead,
 /// which says how the program ended, such as `exit status: 32`.
 pub(super) fn complaint(program: &str, ended: &str, message: &str) -> String {
@@ -112,6 +135,20 @@ pub(super) fn text(path: &Path) -> Result<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn cancelled_program_leaves_no_child_running() {
+        let folder = tempfile::tempdir().unwrap();
+        let fifo = folder.path().join("fifo");
+        run("mkfifo", &[text(&fifo).unwrap()]).unwrap();
+        let script = r#"(sleep 30; echo mounted) >"$0" & wait"#;
+        let program = output_or_kill(command("sh", &["-c", script, text(&fifo).unwrap()]).unwrap());
+        let from_child = tokio::select! {
+            output = program => panic!("it has ended: {output:?}"),
+            opened = tokio::task::spawn_blocking(move || File::open(fifo)) => opened.unwrap().unwrap(),
+        };
+        assert_eq!(std::io::read_to_string(from_child).unwrap(), "");
+    }
 
     #[test]
     fn missing_program_error_names_the_package_that_provides_it() {

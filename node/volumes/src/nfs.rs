@@ -4,7 +4,6 @@
 //! Upstream: `pkg/volume/nfs`.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use dyn_async::dyn_async;
@@ -13,7 +12,7 @@ use node_core::path_calls::on_own_thread;
 use tonic::Status;
 
 use super::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
-use super::exec::{blocking, command, complaint, text};
+use super::exec::{blocking, command, complaint, output_or_kill, text};
 use super::usage::fs_usage;
 
 /// The helper program that `mount` uses for NFS.
@@ -110,9 +109,7 @@ fn options(flags: &[String], read_only: bool) -> String {
 
 /// Runs `mount` asynchronously with a timeout, so that an NFS server that does not respond blocks no thread.
 async fn mount(arguments: &[&str]) -> Result<()> {
-    let mut command = tokio::process::Command::from(command("mount", arguments)?);
-    let command = command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await;
+    let output = tokio::time::timeout(MOUNT_TIMEOUT, output_or_kill(command("mount", arguments)?)).await;
     let output = output
         .map_err(|_| Status::deadline_exceeded("the NFS server did not respond in time"))?
         .map_err(|error| Status::internal(format!("mount: {error}")))?;
