@@ -86,6 +86,31 @@ async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, S
     .await
 }
 
+/// Returns a warning if the undo of a namespace's `deletion` leaves out objects that were deleted just before it. `covered` holds the UIDs
+/// of the objects that the undo acts on.
+async fn preceding_warning(
+    caller: &mut Caller<'_>,
+    deletion: &Entry,
+    related: &[Entry],
+    covered: &HashSet<String>,
+) -> Option<String> {
+    let preceding = cascade::preceding(deletion, related);
+    let since = preceding.first()?.change.time;
+    for entry in preceding {
+        if !covered.contains(&entry.change.uid) && caller.sees(entry).await {
+            let change = &entry.change;
+            return Some(format!(
+                "what was deleted just before the namespace, such as {}, does not come back with it; `xebec undo -n {} --since {since} \
+                 --user {}` restores that too",
+                change.object(),
+                change.namespace,
+                change.user
+            ));
+        }
+    }
+    None
+}
+
 /// Runs the futures with limited concurrency and returns their outputs in order.
 async fn concurrently<F: Future>(all: Vec<F>) -> Vec<F::Output> {
     stream::iter(all).buffered(CONCURRENT).collect().await
@@ -121,6 +146,11 @@ impl<'a> Undo<'a> {
                 request.hidden += 1;
             } else if uids.insert(target.entry.change.uid.clone()) {
                 visible.push(target);
+            }
+        }
+        if !caller.query.all {
+            for deletion in &request.changes {
+                request.warnings.extend(preceding_warning(caller, deletion, &related, &uids).await);
             }
         }
         let stages = targets::stages(visible);

@@ -2,9 +2,14 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use api_machinery::SignedDuration;
+
 use super::kinds::SERVICES;
 use crate::api::Action;
 use crate::journal::{CLAIMS, CRDS, ENDPOINTS, Entry, NAMESPACES};
+
+/// How long before a namespace's deletion the same user's deletions in it may belong to the same command.
+const SAME_COMMAND: SignedDuration = SignedDuration::from_secs(60);
 
 /// Returns whether the journal entry is relevant to finding the objects of a cascading deletion. That is the case if it records the
 /// deletion of an object, or the creation of an object by an undo.
@@ -14,6 +19,21 @@ pub(super) fn may_concern(entry: &Entry) -> bool {
         Action::Create => entry.change.undo_of.is_some(),
         Action::Update => false,
     }
+}
+
+/// If `deletion` is that of a namespace, returns what the same user deleted in it just before, as Flux and `kubectl delete -f` can. Those
+/// objects are not part of the cascade.
+pub(super) fn preceding<'a>(deletion: &Entry, entries: &'a [Entry]) -> Vec<&'a Entry> {
+    let root = &deletion.change;
+    if root.group_resource() != NAMESPACES || root.action != Action::Delete {
+        return Vec::new();
+    }
+    let precedes = |entry: &&Entry| {
+        let change = &entry.change;
+        let is_just_before = change.id < root.id && root.time.duration_since(change.time) < SAME_COMMAND;
+        is_just_before && entry.namespace_uid == root.uid && change.action == Action::Delete && change.user == root.user
+    };
+    entries.iter().filter(precedes).collect()
 }
 
 /// The relation between an object deleted in a cascade and the object whose deletion caused it.

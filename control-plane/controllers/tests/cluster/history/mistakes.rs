@@ -22,6 +22,26 @@ async fn enforce(api: &Api, level: Option<&str>) -> Result<()> {
 }
 
 #[tokio::test]
+async fn undo_of_a_namespace_warns_of_objects_that_the_same_user_deleted_just_before() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &cluster.api();
+    let shop = &create_namespace(api, "shop").await?;
+    shop.create("configmaps", named("old")).await?;
+    shop.create("configmaps", named("pruned")).await?;
+    shop.remove("configmaps/old").await?;
+    shop.as_user("flux", MASTERS).remove("configmaps/pruned").await?;
+    api.as_user("flux", MASTERS).remove("namespaces/shop").await?;
+
+    let warning = undo(api, &object("namespace/shop")).await?.warnings.concat();
+    assert!(warning.contains("/pruned, does not come back"), "{warning}");
+    let since = warning.split(' ').skip_while(|word| *word != "--since").nth(1).context("no time")?;
+    undo(shop, &Query { since: Some(since.parse()?), ..from_now_by("flux") }).await?;
+    shop.get("configmaps/pruned").await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
 async fn undo_does_not_guess_which_change_an_ambiguous_name_means() -> Result<()> {
     let cluster = Cluster::without_nodes().await;
     let api = &cluster.api();
