@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use file_util::atomic_file;
+use ipnet::IpNet;
 use node_io::find_program;
 use tokio::process::Command;
 
@@ -24,6 +25,13 @@ const ZONE: &str = "--zone=trusted";
 /// Returns whether firewalld filters this network namespace.
 async fn is_active() -> bool {
     find_program("firewall-cmd").is_some() && nft::has_rules("inet firewalld", "filter_FORWARD", "hook forward").await
+}
+
+/// Returns whether firewalld's nftables rules have `cidr` as a source. This avoids running `firewall-cmd`, which takes seconds on a small
+/// machine.
+async fn has_rule_for(cidr: IpNet) -> bool {
+    let source = format!("saddr {cidr} goto ");
+    nft::has_rules("inet firewalld", "filter_FORWARD_ZONES", &source).await
 }
 
 async fn firewall_cmd(arguments: &[&str]) -> Result<Output, NetworkError> {
@@ -48,6 +56,9 @@ pub(super) async fn reconcile(plan: &Plan, agent_dir: &Path) -> Result<(), Netwo
         return Ok(());
     }
     for cidr in plan.subnets.iter().map(|subnet| subnet.cluster_cidr) {
+        if has_rule_for(cidr).await {
+            continue;
+        }
         let zone = firewall_cmd(&[&format!("--get-zone-of-source={cidr}")]).await?;
         if zone.status.success() {
             continue;
