@@ -23,6 +23,8 @@ mv "$work/deb/usr/lib" "$work/deb/lib"
 mv "$work"/deb/usr/share/zsh/{site-functions,vendor-completions}
 cat NOTICE LICENSE >"$work/deb/usr/share/doc/xebec/copyright"
 install -D -t "$work/deb/DEBIAN" packaging/deb/*
+install -D -m 644 packaging/needrestart.conf "$work/deb/etc/needrestart/conf.d/xebec.conf"
+echo /etc/needrestart/conf.d/xebec.conf >"$work/deb/DEBIAN/conffiles"
 deb "$work/deb" xebec "$OUT" <<FIELDS
 Depends: $depends
 Replaces: xebec-example

@@ -50,6 +50,7 @@ impl Packages {
             contains(&files, "/usr/share/xebec/images/xebec-example.tar")?;
             ensure!(!files.contains("bin/kubectl"), "it would conflict with another kubectl");
         }
+        contains(&self.shell("dpkg-deb --info *.deb conffiles")?, "/etc/needrestart/conf.d/xebec.conf")?;
         let sbom: Value = serde_json::from_str(&self.shell("cat xebec-[0-9]*.cdx.json")?)?;
         let has = |name| sbom["components"].as_array().into_iter().flatten().any(|part| part["name"] == name);
         ensure!(has("openraft") && has("librocksdb-sys") && !has("proptest"));
