@@ -24,7 +24,7 @@ impl State {
             Vec::from_iter(self.policies.values().filter(allows))
         };
         let by_address = allowing(&|peer| if blocks_match_node { peer.contains(address) } else { *peer == Peer::Any });
-        let mut policies = allowing(&|peer| self.peer_selects(peer, &dns));
+        let mut policies = allowing(&|peer| !peer.contains(address) && self.peer_selects(peer, &dns));
         policies.retain(|policy| !by_address.iter().any(|other| covers(other, policy)));
         policies
     }
