@@ -172,6 +172,7 @@ fn policy_needs_dns_pods_if_only_a_selector_allows_the_cluster_dns() {
         (vec![rule(pods("pi-hole"), 53)], 0),
         (vec![json!({"policyTypes": ["Egress"]})], 0),
     ] {
+        assert_eq!(cluster(&specs).policies_that_need_dns_pods(address, true).len(), expected, "{specs:?}");
         assert_eq!(cluster(&specs).policies_that_need_dns_pods(address, false).len(), expected, "{specs:?}");
     }
     let with_block = cluster(&[usual(), rule(json!([{"ipBlock": {"cidr": "0.0.0.0/0"}}]), 53)]);

@@ -189,8 +189,11 @@ fn port_53_published_by_docker_does_not_capture_queries_to_the_cluster_dns() {
         let dns = testbed.node.run(move || UdpSocket::bind(SocketAddr::new(address, port)).expect("a free port"));
         dns.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         let rule = "-m addrtype --dst-type LOCAL -p udp --dport 53 -j DNAT --to-destination 10.42.0.3:8080";
-        testbed.node.sh(&format!("iptables -w -t nat -A PREROUTING {rule} && iptables -w -t nat -A OUTPUT {rule}"));
+        let publish = format!("iptables -w -t nat -A PREROUTING {rule} && iptables -w -t nat -A OUTPUT {rule}");
+        // Docker may start before or after the proxy.
+        testbed.node.sh(&publish);
         testbed.serve(web(), &[0], redirects);
+        testbed.node.sh(&publish);
         for client in [&testbed.pods[0], &*testbed.node] {
             talker(client, "10.43.0.10:53").send(b"?").expect("send");
             dns.recv_from(&mut [0; 16]).expect("the query arrives");
