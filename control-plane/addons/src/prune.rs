@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use api_machinery::{KindTable, ObjectExt, Status, group_version};
+use api_machinery::{KindTable, ObjectExt, Status, deployer_of, group_version};
 use serde_json::Value;
 
 use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
@@ -49,7 +49,7 @@ impl<'a> Pruner<'a> {
         // Data come first: whoever reads the reason is about to delete the object by hand.
         let reason = if let Some(reason) = self.risk_to_data(id, &live).await? {
             reason
-        } else if !is_created(&live) || has_other_manager(&live) {
+        } else if !is_created(&live) || deployer_of(&live).is_some() {
             Reason::Adopted
         } else if !is_confirmed {
             Reason::Unconfirmed
@@ -110,14 +110,6 @@ impl<'a> Pruner<'a> {
         let list = self.api.get_json(&path).await?;
         Ok(list.is_null() || !list.list(&["items"]).is_empty())
     }
-}
-
-/// Returns whether Helm, Flux or Argo CD has marked the object as its own. Field managers do not tell that, because controllers apply
-/// fields too, such as the CA of a webhook.
-fn has_other_manager(object: &Value) -> bool {
-    object.annotation("meta.helm.sh/release-name").is_some()
-        || object.label("kustomize.toolkit.fluxcd.io/name").is_some()
-        || object.annotation("argocd.argoproj.io/tracking-id").is_some()
 }
 
 /// Returns whether the object is a custom resource with a finalizer.

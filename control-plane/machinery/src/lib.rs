@@ -57,7 +57,8 @@ pub use kind::{
 pub use lookup::{any_value, member, member_mut, same, same_option};
 pub use meta::{
     NameOf, ObjectExt, ObjectMutExt, OwnerReference, PartialMeta, PartialObject, Str, TOTAL_ANNOTATION_SIZE_LIMIT,
-    controller_of, parse_resource_version, validate_known_finalizers, validate_meta_create, validate_meta_update,
+    controller_of, deployer_of, parse_resource_version, validate_known_finalizers, validate_meta_create,
+    validate_meta_update,
 };
 pub use names::{
     GENERATED_SUFFIX_LENGTH, MAX_GENERATED_BASE_LENGTH, MAX_LABEL_LENGTH, MAX_SUBDOMAIN_LENGTH, config_map_key_errors,

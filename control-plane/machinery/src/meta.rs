@@ -5,12 +5,14 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1`.
 
+mod deployer;
 mod object;
 mod partial;
 mod validation;
 
 use crate::status::{FieldError, FieldPath};
 
+pub use deployer::deployer_of;
 pub use object::{ObjectExt, ObjectMutExt, controller_of};
 pub use partial::{OwnerReference, PartialMeta, PartialObject, Str};
 pub use validation::{

@@ -2,7 +2,7 @@
 //! module changes nothing in the cluster.
 
 use anyhow::Result;
-use api_machinery::ObjectExt;
+use api_machinery::{ObjectExt, deployer_of};
 use cluster_settings::ClusterSettings;
 use kubelet_config::yaml::scalars_as_text;
 use serde_json::{Value, json};
@@ -53,13 +53,16 @@ pub async fn plan(api: &Api, addon: Addon) -> Result<Retirement> {
         // Xebec's counterpart is turned off.
         Addon::Servicelb | Addon::Coredns => {}
     }
-    for (annotation, owner) in [("meta.helm.sh/release-name", "Helm release"), ("xebec.io/addon", "manifest")] {
-        if let Some(name) = plan.objects.iter().find_map(|object| object.annotation(annotation)) {
-            let notes = vec![format!("it stays, because it belongs to the {owner} {name}")];
-            return Ok(Retirement { notes, ..Retirement::default() });
-        }
+    if let Some(owner) = plan.objects.iter().find_map(owner) {
+        let notes = vec![format!("it stays, because it belongs to the {owner}")];
+        return Ok(Retirement { notes, ..Retirement::default() });
     }
     Ok(plan)
+}
+
+/// Returns what would create the object again if the migration deleted it.
+fn owner(object: &Value) -> Option<String> {
+    deployer_of(object).or_else(|| object.annotation("xebec.io/addon").map(|name| format!("manifest {name}")))
 }
 
 fn deployment(namespace: &str, name: &str) -> String {
@@ -214,6 +217,12 @@ fn unusual_lines(corefile: &str) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn add_on_that_flux_deploys_has_an_owner() {
+        let object = serde_json::json!({"metadata": {"labels": {"kustomize.toolkit.fluxcd.io/name": "base"}}});
+        assert_eq!(super::owner(&object).as_deref(), Some("Flux Kustomization base"));
+    }
+
     #[test]
     fn only_corefile_lines_added_by_the_user_are_reported_as_unusual() {
         let corefile = ".:53 {\n  errors\n  kubernetes cluster.local {\n    ttl 30\n  }\n  # a comment\n\n  forward . /etc/resolv.conf {\n  }\n  \
