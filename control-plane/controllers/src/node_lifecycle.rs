@@ -51,16 +51,11 @@ pub(crate) fn pods_by_node(context: &Context) -> Informer<Pod> {
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
-    let leases = context.informer::<Lease>();
+    let leases = context.informers.in_namespace::<Lease>(LEASE_NAMESPACE);
     let heartbeats = Arc::new(Heartbeats::default());
     overdue::start(context, heartbeats.clone());
     let heard = heartbeats.clone();
-    leases.on_change(move |change| {
-        let lease = change.object();
-        if lease.namespace() == LEASE_NAMESPACE {
-            heard.hear_lease(change);
-        }
-    });
+    leases.on_change(move |change| heard.hear_lease(change));
     let keys = queue.clone();
     let heard = heartbeats.clone();
     let zone_states = Arc::new(Mutex::new(ZoneStates::default()));

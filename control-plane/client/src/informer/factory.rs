@@ -21,6 +21,8 @@ const FIX: &str = "it is retried automatically; if this lasts, report the bug wi
 /// An informer's filter: the path of an immutable field, and the value that objects must have there.
 pub(super) type Filter = (&'static [&'static str], &'static str);
 
+pub(super) const NAMESPACE: &[&str] = &["metadata", "namespace"];
+
 type Subject = (TypeId, Option<Filter>);
 
 /// All shared informers of the process: one per kind, started when first asked for.
@@ -59,6 +61,11 @@ impl Informers {
     /// Returns an informer of only the objects with this name, in all namespaces. Other objects are neither parsed nor kept.
     pub fn named<K: Kind>(&self, name: &'static str) -> Informer<K> {
         self.start(Some((&["metadata", "name"], name)))
+    }
+
+    /// Returns an informer of only the objects in this namespace. Changes elsewhere do not wake it.
+    pub fn in_namespace<K: Kind>(&self, namespace: &'static str) -> Informer<K> {
+        self.start(Some((NAMESPACE, namespace)))
     }
 
     /// Returns an informer of only the Secrets of this type.

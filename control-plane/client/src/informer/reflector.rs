@@ -12,7 +12,7 @@ use futures::StreamExt;
 use health::Check;
 use tokio_util::sync::CancellationToken;
 
-use super::factory::Filter;
+use super::factory::{Filter, NAMESPACE};
 use super::store::{AnyArc, Entry};
 use super::{Callback, Change, Informer, ObjectKey, PARSED_ON_DEMAND};
 use crate::backend::{Backend, RawEvent};
@@ -43,7 +43,10 @@ impl<K: Kind> Informer<K> {
     }
 
     async fn watch(self, backend: Arc<dyn Backend>, only: Option<Filter>) -> Result<(), Status> {
-        let mut stream = backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?;
+        let mut stream = match only {
+            Some((NAMESPACE, namespace)) => backend.watch_namespace(K::GROUP, K::URL_PATH_SEGMENT, namespace)?,
+            _ => backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?,
+        };
         // Keys that a restarted stream has not confirmed yet.
         let mut unconfirmed = self.store().keys();
         let (mut turn, mut handled) = (FIRST_TURN, 0);

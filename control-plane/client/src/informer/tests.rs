@@ -1,9 +1,12 @@
 //! Tests what informers keep in memory, and how much they parse.
 
+use api_machinery::Status;
+use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
 use super::*;
+use crate::{Backend, Call, RawEvent, WatchStream};
 
 #[tokio::test]
 async fn informer_callbacks_are_dropped_when_the_watches_stop() {
@@ -16,6 +19,34 @@ async fn informer_callbacks_are_dropped_when_the_watches_stop() {
     informers.stop();
     tokio::task::yield_now().await;
     assert!(known.upgrade().is_none());
+}
+
+/// A backend that sends two pods to a watch of one namespace, only one of which is in it, and nothing to a watch of all namespaces.
+struct ByNamespace;
+
+#[dyn_async::dyn_async]
+impl Backend for ByNamespace {
+    async fn call(&self, _: Call) -> Result<bytes::Bytes, Status> {
+        Err(Status::no_such_path())
+    }
+
+    fn watch(&self, _: &str, _: &str) -> Result<WatchStream, Status> {
+        Ok(stream::iter([RawEvent::Synced]).chain(stream::pending()).boxed())
+    }
+
+    fn watch_namespace(&self, _: &str, _: &str, namespace: &str) -> Result<WatchStream, Status> {
+        let pod = |namespace| json!({"metadata": {"namespace": namespace, "name": "a"}}).to_string().into();
+        let pods = [namespace, "other"].map(|namespace| RawEvent::Applied { json: pod(namespace) });
+        Ok(stream::iter(pods).chain(self.watch("", "")?).boxed())
+    }
+}
+
+#[tokio::test]
+async fn informer_of_a_namespace_watches_and_keeps_only_that_namespace() {
+    let informers = Informers::new(Arc::new(ByNamespace));
+    let pods = informers.in_namespace::<Pod>("ns");
+    informers.wait_synced().await;
+    assert_eq!((pods.list().len(), pods.list_namespace("ns").len()), (1, 1));
 }
 
 struct Name(String);

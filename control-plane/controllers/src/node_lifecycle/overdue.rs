@@ -25,7 +25,7 @@ pub(super) fn start(context: &Context, heartbeats: Arc<Heartbeats>) {
     // An owner who raises the grace period expects longer silences.
     let limit = MIN_SILENCE.max(context.options.node_lifecycle.monitor_grace_period / 3);
     let nodes = context.informer::<Node>();
-    let leases = context.informer::<Lease>();
+    let leases = context.informers.in_namespace::<Lease>(LEASE_NAMESPACE);
     context.keep_running("overdue-nodes", move || {
         report(PassOnDrop(check.clone()), heartbeats.clone(), nodes.clone(), leases.clone(), limit)
     });
