@@ -26,8 +26,8 @@ const QUEUE_LIMIT: usize = 10_000;
 const QUEUE_BYTES_LIMIT: usize = 64 << 20;
 /// The number of bytes of audit lines that are written to the file in one batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// How long the audit log's writer thread collects lines after each write to the file, because waking the thread for each line costs more
-/// than writing it.
+/// How long the audit log's writer thread collects lines once several have arrived together, because waking the thread for each line costs
+/// more than writing it. After a lone line, the wait would only be a second wake-up.
 const BATCH_WAIT: Duration = Duration::from_millis(5);
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -119,6 +119,7 @@ fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut 
     let mut batch = Vec::new();
     while let Some(message) = lines.blocking_recv() {
         let mut waiting = Vec::new();
+        let is_alone = lines.is_empty();
         let mut next = Some(message);
         while let Some(message) = next {
             match message {
@@ -140,7 +141,7 @@ fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut 
         for done in waiting {
             let _ = done.send(());
         }
-        if !is_behind {
+        if !is_behind && !is_alone {
             #[expect(clippy::disallowed_methods, reason = "a thread of its own")]
             std::thread::sleep(BATCH_WAIT);
         }
