@@ -8,14 +8,18 @@ use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 /// A write of at least this many bytes goes directly to the connection instead of being buffered, provided that the buffer is empty.
 const DIRECT_BYTES: usize = 16 * 1024;
 /// The capacity, in bytes, to which a connection's write buffer shrinks after a flush.
 const RETAINED_BYTES: usize = 16 * 1024;
+/// How long a connection counts as busy after it has sent something.
+const BUSY: Duration = Duration::from_millis(20);
 
 struct Buffered<IO> {
     io: IO,
@@ -57,7 +61,8 @@ impl<IO: AsyncWrite + Unpin> Buffered<IO> {
 
 impl<IO: AsyncWrite + Unpin> Cork<IO> {
     /// Runs `work`, which owns the connection whose writes this `Cork` buffers, and flushes the buffered writes whenever `work` waits or
-    /// ends. Before a flush during `work`, the other ready tasks get to run, since they may add more writes to the buffer.
+    /// ends. Before a busy connection is flushed, the other ready tasks get to run, since they may add more writes to the buffer. A quiet one
+    /// is flushed at once, because a task that yields makes the runtime wake another thread.
     ///
     /// # Errors
     ///
@@ -65,14 +70,20 @@ impl<IO: AsyncWrite + Unpin> Cork<IO> {
     pub async fn around<T>(self, work: impl Future<Output = T>) -> io::Result<T> {
         let mut work = pin!(work);
         let mut has_yielded = false;
+        let mut busy_until = Instant::now();
         let step = |cx: &mut Context<'_>| {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
                 return Poll::Ready(io::Result::Ok(done));
             }
             if !has_yielded && !self.0.lock().out.is_empty() {
-                has_yielded = true;
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
+                let now = Instant::now();
+                let is_busy = now < busy_until;
+                busy_until = now + BUSY;
+                if is_busy {
+                    has_yielded = true;
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
             }
             ready!(self.poll_flush(cx))?;
             has_yielded = false;
@@ -160,6 +171,21 @@ mod tests {
         let mut rest = String::new();
         peer.read_to_string(&mut rest).await.unwrap();
         assert_eq!((work.await.unwrap().unwrap(), &*rest), (7, "last words"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_busy_connection_yields_before_it_is_flushed() {
+        let (io, mut peer) = tokio::io::duplex(16);
+        let (mut corked, cork) = cork(io, HELD_BYTES);
+        let mut serving = pin!(cork.around(std::future::pending::<()>()));
+        for (pause, polls) in [(BUSY, 1), (BUSY / 2, 2), (BUSY, 1)] {
+            tokio::time::advance(pause).await;
+            corked.write_u8(7).await.unwrap();
+            for poll in 1..=polls {
+                assert!(futures::poll!(&mut serving).is_pending());
+                assert_eq!(futures::poll!(Box::pin(peer.read_u8())).is_ready(), poll == polls);
+            }
+        }
     }
 
     #[tokio::test]
