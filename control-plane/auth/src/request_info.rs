@@ -49,21 +49,23 @@ impl RequestInfo {
     /// string.
     pub fn parse(method: &Method, path: &str, query: &str) -> Self {
         let mut info = Self { path: path.to_owned(), verb: path_verb(method), ..Self::default() };
-        let mut parts = path.trim_start_matches('/').split('/').filter(|p| !p.is_empty());
-        match parts.next() {
+        let mut parts = path.trim_matches('/').split('/');
+        let mut prefix = parts.by_ref().filter(|part| !part.is_empty());
+        match prefix.next() {
             Some("api") => {}
-            Some("apis") => match parts.next() {
+            Some("apis") => match prefix.next() {
                 Some(group) => info.group = group.to_owned(),
                 None => return info,
             },
             _ => return info,
         }
-        let Some(version) = parts.next() else {
+        let Some(version) = prefix.next() else {
             info.group.clear();
             return info;
         };
         info.version = version.to_owned();
-        let mut parts: Vec<Cow<'_, str>> = parts.map(decode).collect();
+        // An empty namespace or name keeps its position, or the next segment would be taken for it.
+        let mut parts: Vec<Cow<'_, str>> = parts.skip_while(|part| part.is_empty()).map(decode).collect();
         if parts.is_empty() {
             info.group.clear();
             info.version.clear();
@@ -96,14 +98,14 @@ impl RequestInfo {
         self.resource = rest[0].to_string();
         self.name = rest.get(1).map(ToString::to_string).unwrap_or_default();
         self.subresource = rest.get(2).map(ToString::to_string).unwrap_or_default();
-        for part in rest.get(3..).unwrap_or_default() {
+        for part in rest.iter().skip(3).filter(|part| !part.is_empty()) {
             self.rest.push('/');
             self.rest.push_str(part);
         }
     }
 
     fn refine_verb(&mut self, query: &str) {
-        if self.name.is_empty() {
+        if !self.is_named {
             match self.verb {
                 "get" if wants_watch(query) => self.verb = "watch",
                 "get" => self.verb = "list",
@@ -241,6 +243,9 @@ mod tests {
         check("DELETE", "/api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Dx", "deletecollection||v1|a|pods|||");
         check("GET", "/api/v1/watch/pods?fieldSelector=metadata.name%3Dx", "watch||v1||pods|||");
         check("GET", "/apis/apps/v1", "get|||||||");
+        check("GET", "/api/v1/namespaces//pods", "list||v1||pods|||");
+        check("GET", "/api/v1/namespaces/a/pods//log?fieldSelector=metadata.name%3Dx", "get||v1|a|pods||log|");
+        check("GET", "//api//v1//nodes/n/proxy//a/", "get||v1||nodes|n|proxy|/a");
         check("GET", "/healthz", "get|||||||");
     }
 }

@@ -43,6 +43,7 @@ pub(crate) use update::{Body, Change, UpdatePath, replace_object, update_object}
 ///
 /// Returns the `Status` that is sent to the client.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
+    require_names(&cx.info)?;
     if let Some((extension, rest)) = nonresource::extension(core, &cx.info.path) {
         return Box::pin(nonresource::call_extension(core, &cx, extension.as_ref(), rest, body)).await;
     }
@@ -61,6 +62,17 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     };
     warnings::add_warnings(&mut response, &cx.recorder.warnings());
     Ok(response)
+}
+
+/// Rejects a path with an empty name or namespace. Only a list or a watch may leave the namespace empty, and then covers all namespaces.
+fn require_names(info: &RequestInfo) -> Result<(), Status> {
+    if info.in_namespace && info.namespace.is_empty() && (info.is_named || !info.is_read_only()) {
+        return Err(Status::bad_request("Namespace parameter required."));
+    }
+    if info.is_named && info.name.is_empty() {
+        return Err(Status::bad_request("name must be provided"));
+    }
+    Ok(())
 }
 
 /// Returns the response forms that a request supports. A resource that can only be created, such as a review or a binding, has no Table.

@@ -106,3 +106,17 @@ async fn delete_returns_the_object_or_a_status_as_upstream_does() {
         assert_eq!(response.expect("deleted")["kind"], expect);
     }
 }
+
+#[tokio::test]
+async fn empty_namespace_in_a_path_lists_all_namespaces_and_deletes_nothing() {
+    let cluster = Cluster::start().await;
+    let namespace = cluster.post("/api/v1/namespaces", &json!({"metadata": {"name": "pods"}})).await;
+    cluster.post("/api/v1/namespaces/default/pods", &pod()).await;
+    for rest in ["/pods", "/pods/p", "default/pods//p"] {
+        let path = format!("/api/v1/namespaces/{rest}");
+        let outcome = cluster.ask(Verb::Delete, &path, JSON, &Value::Null).await;
+        assert_eq!(outcome.expect_err(&path).0, 400, "{path}");
+    }
+    assert_eq!(cluster.get("/api/v1/namespaces/pods").await, namespace);
+    assert_eq!(cluster.get("/api/v1/namespaces//pods").await["items"][0]["metadata"]["name"], "p");
+}
