@@ -2,6 +2,8 @@
 //!
 //! Upstream: `pkg/registry/core/configmap`.
 
+use std::collections::BTreeMap;
+
 use api_machinery::{FieldError, FieldPath, ObjectExt, config_map_key_errors};
 use serde_json::Value;
 
@@ -52,10 +54,16 @@ pub(super) fn frozen(object: &Value, old: &Value, fields: &[&str], errors: &mut 
         errors.push(FieldError::forbidden(&FieldPath::root("immutable"), detail));
     }
     for field in fields {
-        if object.field(&[field]) != old.field(&[field]) {
+        if entries(object, field) != entries(old, field) {
             errors.push(FieldError::forbidden(&FieldPath::root(field), detail));
         }
     }
+}
+
+/// Returns the entries of the map `field`. Older releases have stored some empty values as null.
+fn entries<'a>(object: &'a Value, field: &str) -> BTreeMap<&'a str, &'a str> {
+    let members = object[field].as_object().into_iter().flatten();
+    members.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default())).collect()
 }
 
 /// Returns the number of bytes that a base64 string decodes to.
@@ -71,6 +79,13 @@ mod tests {
 
     use super::*;
     use crate::check::{created, updated};
+
+    #[test]
+    fn stored_null_of_an_immutable_object_equals_an_empty_value() {
+        let old = json!({"metadata": {}, "immutable": true, "binaryData": {"a": null}});
+        let new = json!({"metadata": {}, "immutable": true, "binaryData": {"a": ""}});
+        assert_eq!(updated(&ConfigMap, new, &old).concat(), "");
+    }
 
     #[test]
     fn immutable_config_maps_cannot_be_changed() {

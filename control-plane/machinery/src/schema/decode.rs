@@ -185,7 +185,8 @@ impl<'s> Decoder<'s> {
     /// Replaces a null element with the zero value of its type.
     fn null(&mut self, ty: Type, value: &mut Value) -> Result<(), DecodeError> {
         if self.form == Form::Complete {
-            *value = zero(self.schema, ty);
+            // Upstream stores objects as protobuf, from which null bytes come back empty.
+            *value = if ty == Type::Bytes { "".into() } else { zero(self.schema, ty) };
             self.add(value.as_object().map_or(0, Map::len))?;
         }
         Ok(())

@@ -30,9 +30,9 @@ fn decoding_normalises_objects_as_a_round_trip_through_upstreams_go_types_would(
     check(
         "/v1/ConfigMap",
         json!({"kind": "ConfigMap", "metadata": {"name": "a", "creationTimestamp": null, "labels": {}},
-            "data": {"a": null, "b": "x"}, "binaryData": {"c": "YW\nJj"}, "immutable": false}),
+            "data": {"a": null, "b": "x"}, "binaryData": {"c": "YW\nJj", "d": null}, "immutable": false}),
         json!({"kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"a": "", "b": "x"},
-            "binaryData": {"c": "YWJj"}, "immutable": false}),
+            "binaryData": {"c": "YWJj", "d": ""}, "immutable": false}),
     );
     check(
         "/v1/Pod",
