@@ -28,22 +28,22 @@ pub fn reconciled(wanted: &Value, held: &Value) -> Option<Value> {
         }
     }
     if wanted.get("roleRef").is_some() {
-        add_missing(&mut object, wanted, "subjects", |a, b| a == b);
+        add_missing(&mut object, wanted, "subjects");
         if object["roleRef"] != wanted["roleRef"] {
             // A binding's role cannot be changed; whoever made it another one keeps it.
             return None;
         }
     } else if wanted.get("aggregationRule").is_none() {
         add_missing_rules(&mut object, wanted);
-    } else if object["aggregationRule"] != wanted["aggregationRule"] {
-        object["aggregationRule"] = wanted["aggregationRule"].clone();
+    } else {
+        add_missing(&mut object["aggregationRule"], &wanted["aggregationRule"], "clusterRoleSelectors");
     }
     (object != *held).then_some(object)
 }
 
-fn add_missing(object: &mut Value, wanted: &Value, field: &str, same: fn(&Value, &Value) -> bool) {
+fn add_missing(object: &mut Value, wanted: &Value, field: &str) {
     for item in wanted[field].as_array().into_iter().flatten() {
-        let there = object[field].as_array().is_some_and(|items| items.iter().any(|i| same(i, item)));
+        let there = object[field].as_array().is_some_and(|items| items.contains(item));
         if !there {
             if !object[field].is_array() {
                 object[field] = Value::Array(Vec::new());
@@ -77,6 +77,18 @@ mod tests {
     fn role(rules: Value, autoupdate: Option<&str>) -> Value {
         let annotations = autoupdate.map(|v| json!({AUTOUPDATE_ANNOTATION: v})).unwrap_or(json!({}));
         json!({"kind": "ClusterRole", "metadata": {"name": "r", "annotations": annotations}, "rules": rules})
+    }
+
+    #[test]
+    fn reconciling_an_aggregated_role_keeps_added_selectors() {
+        let aggregated = |labels: &[&str]| {
+            let selectors: Value = labels.iter().map(|label| json!({"matchLabels": {"to": label}})).collect();
+            json!({"metadata": {}, "aggregationRule": {"clusterRoleSelectors": selectors}})
+        };
+        let wanted = aggregated(&["view"]);
+        assert_eq!(reconciled(&wanted, &aggregated(&["view", "own"])), None);
+        assert_eq!(reconciled(&wanted, &aggregated(&["own"])), Some(aggregated(&["own", "view"])));
+        assert_eq!(reconciled(&wanted, &json!({"metadata": {}})), Some(aggregated(&["view"])));
     }
 
     #[test]
