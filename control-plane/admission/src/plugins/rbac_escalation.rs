@@ -21,9 +21,9 @@ pub(crate) struct RbacEscalation {
 
 impl RbacEscalation {
     fn check_role(&self, attributes: &Attributes, object: &Value) -> Result<(), Status> {
-        // As in the URL: permission to escalate one role does not allow creating it.
+        // As in the URL: permission to escalate one role does not allow creating it with a POST.
         let name = match attributes.operation {
-            Operation::Create => "",
+            Operation::Create if !matches!(attributes.verb, "update" | "patch") => "",
             _ => attributes.name.as_str(),
         };
         let query = AccessQuery {

@@ -120,3 +120,22 @@ async fn empty_namespace_in_a_path_lists_all_namespaces_and_deletes_nothing() {
     assert_eq!(cluster.get("/api/v1/namespaces/pods").await, namespace);
     assert_eq!(cluster.get("/api/v1/namespaces//pods").await["items"][0]["metadata"]["name"], "p");
 }
+
+#[tokio::test]
+async fn escalate_permission_for_a_named_role_allows_creating_it_by_an_apply() {
+    let cluster = Cluster::start().await;
+    let group = "rbac.authorization.k8s.io";
+    let version = format!("{group}/v1");
+    let base = format!("/apis/{version}/namespaces/default");
+    let rule = json!({"verbs": ["escalate"], "apiGroups": [group], "resources": ["roles"], "resourceNames": ["p"]});
+    cluster.post(&format!("{base}/roles"), &json!({"metadata": {"name": "e"}, "rules": [rule]})).await;
+    let binding = json!({"roleRef": {"kind": "Role", "name": "e"}, "subjects": [{"kind": "User", "name": "u"}]});
+    cluster.post(&format!("{base}/rolebindings"), &object("RoleBinding", &version, binding)).await;
+    cluster.grant("u", &["create", "patch"], group, &["roles"]).await;
+    let wanted = json!({"rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"]}]});
+    let wanted = object("Role", &version, wanted);
+    let posted = cluster.by("u", Verb::Post, &format!("{base}/roles"), JSON, &wanted).await;
+    assert_eq!(posted.expect_err("the URL has no name").0, 403);
+    let applied = cluster.by("u", Verb::Patch, &format!("{base}/roles/p?fieldManager=m"), APPLY, &wanted).await;
+    assert_eq!(applied.expect("created")["rules"], wanted["rules"]);
+}
