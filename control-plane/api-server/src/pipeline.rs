@@ -153,7 +153,8 @@ impl Core {
             record.track(recorder.clone());
         }
         require(&decision, &user, &info)?;
-        let mut query = Query::parse(&request.query)?;
+        // The query of a proxied request is meant for the server behind the proxy.
+        let mut query = Query::parse(if info.subresource == "proxy" { "" } else { &request.query })?;
         query.pretty = is_pretty(&request.query, &request.headers);
         let is_stream = is_stream(&info);
         let longest = self.settings.request_timeout;

@@ -139,3 +139,10 @@ async fn escalate_permission_for_a_named_role_allows_creating_it_by_an_apply() {
     let applied = cluster.by("u", Verb::Patch, &format!("{base}/roles/p?fieldManager=m"), APPLY, &wanted).await;
     assert_eq!(applied.expect("created")["rules"], wanted["rules"]);
 }
+
+#[tokio::test]
+async fn query_of_a_proxied_request_is_not_parsed_as_list_options() {
+    let cluster = Cluster::start().await;
+    let outcome = cluster.ask(Verb::Get, &format!("{POD}/proxy/?limit=all"), JSON, &Value::Null).await;
+    assert_eq!(outcome, Err((404, r#"pods "p" not found"#.to_owned())));
+}
