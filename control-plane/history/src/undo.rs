@@ -94,21 +94,19 @@ async fn preceding_warning(
     related: &[Entry],
     covered: &HashSet<String>,
 ) -> Option<String> {
-    let preceding = cascade::preceding(deletion, related);
-    let since = preceding.first()?.change.time;
-    for entry in preceding {
+    let mut left_out = Vec::new();
+    for entry in cascade::preceding(deletion, related) {
         if !covered.contains(&entry.change.uid) && caller.sees(entry).await {
-            let change = &entry.change;
-            return Some(format!(
-                "what was deleted just before the namespace, such as {}, does not come back with it; `xebec undo -n {} --since {since} \
-                 --user {}` restores that too",
-                change.object(),
-                change.namespace,
-                change.user
-            ));
+            left_out.push(&entry.change);
         }
     }
-    None
+    let example = left_out.first()?.object();
+    let ids = Vec::from_iter(left_out.iter().map(|change| change.id.to_string())).join(",");
+    Some(format!(
+        "what was deleted just before the namespace, such as {example}, does not come back with it; `xebec undo --change {ids},{}` \
+         restores that too",
+        deletion.change.id
+    ))
 }
 
 /// Runs the futures with limited concurrency and returns their outputs in order.

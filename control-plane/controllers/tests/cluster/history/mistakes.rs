@@ -34,9 +34,13 @@ async fn undo_of_a_namespace_warns_of_objects_that_the_same_user_deleted_just_be
 
     let warning = undo(api, &object("namespace/shop")).await?.warnings.concat();
     assert!(warning.contains("/pruned, does not come back"), "{warning}");
-    let since = warning.split(' ').skip_while(|word| *word != "--since").nth(1).context("no time")?;
-    undo(shop, &Query { since: Some(since.parse()?), ..from_now_by("flux") }).await?;
+    shop.as_user("flux", MASTERS).create("configmaps", named("later")).await?;
+    let ids = warning.split([' ', '`']).skip_while(|word| *word != "--change").nth(1).context("no IDs")?;
+    let ids = ids.split(',').map(str::parse).collect::<Result<Vec<u64>, _>>()?;
+    assert_eq!(ids.len(), 2, "{warning}");
+    undo(api, &Query { changes: ids, ..Query::default() }).await?;
     shop.get("configmaps/pruned").await?;
+    shop.get("configmaps/later").await?;
     cluster.stop().await;
     Ok(())
 }
