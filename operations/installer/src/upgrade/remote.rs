@@ -279,6 +279,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn upgrade_tells_dpkg_to_keep_edited_configuration_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap();
+        std::fs::create_dir(path.join("xebec.staged")).unwrap();
+        std::fs::write(path.join("xebec.staged/new.deb"), "").unwrap();
+        let mut service = Service::start(&path, &path, &path);
+        service.functions = r#"alias dpkg-query=true; dpkg() { echo "$1 $2" >>calls; }"#;
+        let step = service.run(["switch", ""]);
+        assert!(step.status.success(), "{step:?}");
+        let calls = std::fs::read_to_string(path.join("calls")).unwrap();
+        assert_eq!(calls, "--force-confold --install\ndaemon-reload\nrestart\n");
+    }
+
     /// Creates `xebec.previous`. Another process writes it, because a file that is still open in a child of another test cannot be run.
     fn keep_previous(directory: &Path, script: &str) {
         std::fs::write(directory.join("script"), script).unwrap();

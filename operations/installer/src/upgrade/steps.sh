@@ -150,7 +150,8 @@ switch)
         quietly "$before" convert-data --to "$argument" --data-dir "$store"
     fi
     if [ -f "$staged/new.deb" ] && dpkg-query --search "$program" >/dev/null 2>&1; then
-        quietly dpkg --install "$staged/new.deb"
+        # Nobody could answer a question about a configuration file that was edited.
+        quietly dpkg --force-confold --install "$staged/new.deb"
     elif [ -f "$staged/new.rpm" ] && rpm --query --file "$program" >/dev/null; then
         quietly rpm --upgrade --oldpackage --replacepkgs "$staged/new.rpm"
     else
