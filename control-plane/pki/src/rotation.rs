@@ -6,6 +6,8 @@
 //! Both CAs are in `ca.crt` from the start of the rotation until it is finished. Earlier certificates therefore stay valid, in whatever
 //! order masters, nodes and kubeconfigs pick up the change.
 
+mod order;
+
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
@@ -17,6 +19,8 @@ use sha2::{Digest, Sha256};
 use super::authority::{common_name, unix_seconds};
 use super::{PkiError, profile};
 
+pub use order::newest;
+
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
 /// The file of the new CA's certificate as cross-signed by the old CA. It exists only during a rotation.
@@ -27,7 +31,9 @@ const CA_FORMER_KEY: &str = "ca-former.key";
 /// that it had when the token was created.
 pub const CA_RETIRED: &str = "ca-retired.crt";
 const TOKEN_KEY: &str = "sa.key";
+/// The file of the trusted public keys. Lines before them, which readers of PEM skip, name the retired keys.
 const TOKEN_PUBLIC_KEYS: &str = "sa.pub";
+const RETIRED_PREFIX: &str = "Retired key ";
 pub(super) const TOKEN_FORMER_KEY: &str = "sa-former.key";
 
 /// The files below the TLS directory that a rotation may create, replace or remove.
@@ -146,6 +152,8 @@ fn begin_ca(files: &mut RotatedFiles, now: SystemTime) -> Result<(), RotationErr
 fn rotate_token_key(files: &mut RotatedFiles, step: RotationStep) -> Result<(), RotationError> {
     let current = get(files, TOKEN_KEY)?.to_owned();
     let former = files.get(TOKEN_FORMER_KEY).cloned();
+    let lines = files.get(TOKEN_PUBLIC_KEYS).map_or("", String::as_str).split_inclusive('\n');
+    let mut public: String = lines.filter(|line| line.starts_with(RETIRED_PREFIX)).collect();
     let (current, former) = match (step, former) {
         (RotationStep::Begin, Some(_)) => return Err(RotationError::InProgress),
         (RotationStep::Begin, None) => {
@@ -154,9 +162,11 @@ fn rotate_token_key(files: &mut RotatedFiles, step: RotationStep) -> Result<(), 
         }
         (_, None) => return Err(RotationError::NotInProgress),
         (RotationStep::Revert, Some(former)) => (former, Some(current)),
-        (RotationStep::Finish, Some(_)) => (current, None),
+        (RotationStep::Finish, Some(former)) => {
+            public += &retirement(&former);
+            (current, None)
+        }
     };
-    let mut public = String::new();
     for pem in [Some(&current), former.as_ref()].into_iter().flatten() {
         let key = KeyPair::from_pem(pem).map_err(|source| issue("sa", source))?;
         public += &key.public_key_pem();
@@ -168,6 +178,11 @@ fn rotate_token_key(files: &mut RotatedFiles, step: RotationStep) -> Result<(), 
         None => files.remove(TOKEN_FORMER_KEY),
     };
     Ok(())
+}
+
+/// Returns the line that names the service-account key `pem` as retired.
+fn retirement(pem: &str) -> String {
+    format!("{RETIRED_PREFIX}{}\n", fingerprint(pem.as_bytes()))
 }
 
 fn issue(name: &str, source: rcgen::Error) -> PkiError {

@@ -105,15 +105,14 @@ impl Bundle {
         self.had_ca(&node::pem_key_hash(&other.ca()?)?)
     }
 
-    /// Returns whether this bundle trusts a CA that `other` has retired, which proves that this one is the older of the two.
-    pub fn trusts_ca_retired_by(&self, other: &Self) -> Result<bool> {
-        let retired = pki::certificates(&other.rotated()?.remove(CA_RETIRED).unwrap_or_default());
-        let trusted = pki::certificates(&String::from_utf8(self.ca()?)?);
-        Ok(trusted.iter().any(|ca| retired.contains(ca)))
+    /// Returns the newer CA and service-account key of this bundle and of `own`, which the master in `server` has. `is_own_later` decides
+    /// if the keys do not.
+    pub fn newest(&self, own: &RotatedFiles, is_own_later: bool, server: &Path) -> Result<RotatedFiles> {
+        Ok(pki::newest(&self.rotated()?, own, is_own_later, &|key| retired_path(server, key).exists()))
     }
 
     /// Returns whether this bundle has a private key that the master in `server` has seen removed by a rotation.
-    pub fn has_retired_key(&self, server: &Path) -> Result<bool> {
+    fn has_retired_key(&self, server: &Path) -> Result<bool> {
         Ok(private_keys(&self.rotated()?).any(|key| retired_path(server, key).exists()))
     }
 
@@ -345,6 +344,8 @@ mod tests {
 
         finished.write_rotated(server).unwrap();
         assert_eq!(fs::read_to_string(retired_path(server, "old")).unwrap(), "old");
+        let own = finished.rotated().unwrap();
+        assert_eq!(first.newest(&own, false, server).unwrap(), own);
         let are_outdated = [first, begun, finished].map(|bundle| bundle.has_retired_key(server).unwrap());
         assert_eq!(are_outdated, [true, true, false]);
     }

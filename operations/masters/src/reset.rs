@@ -264,7 +264,8 @@ impl Restore {
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
-            if let Some(keys) = self.newer_keys(current, &restored)? {
+            if !is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
+                let keys = self.surviving_keys(current)?;
                 puts.push((Bytes::from_static(stored_keys::KEY), stored_keys::encrypted(&self.server, &keys)?));
             }
             // A damaged store may have lost the last change of the tokens. The start then writes this master's copy of them.
@@ -282,21 +283,16 @@ impl Restore {
         init_new_cluster(restored, current.own(), &all, current.revision(), puts)
     }
 
-    /// Returns the keys that replace those of the snapshot, or `None` if this master has no newer ones.
-    fn newer_keys(&self, current: &StoppedMember, restored: &StoppedMember) -> Result<Option<Bundle>> {
+    /// Returns this master's keys, with the newest CA and service-account key among its files, its `current` store and the snapshot.
+    fn surviving_keys(&self, current: &StoppedMember) -> Result<Bundle> {
         let own = Bundle::read(&self.server)?;
-        if !own.trusts_ca_retired_by(&self.bundle).unwrap_or(false) {
-            let is_older = is_superseded(current, restored, &Bytes::from_static(stored_keys::KEY))?;
-            return Ok((!is_older).then_some(own));
+        // Either the files or the store may be damaged.
+        let mut files = own.rotated().unwrap_or_default();
+        let token = Token::Generated(server_token::read_or_create(&self.server)?);
+        if let Ok(held) = stored_keys::bundle_of(current, &token) {
+            files = held.newest(&files, true, &self.server)?;
         }
-        if !self.bundle.has_retired_key(&self.server)? {
-            return Ok(None);
-        }
-        // The snapshot has the newer CA, and this master the newer service-account key.
-        let is_of_ca = |(name, _): &(String, String)| name.starts_with("ca");
-        let ca = self.bundle.rotated()?.into_iter().filter(is_of_ca);
-        let files = own.rotated()?.into_iter().filter(|file| !is_of_ca(file)).chain(ca).collect();
-        Ok(Some(own.with_rotated(&files)))
+        Ok(own.with_rotated(&self.bundle.newest(&files, true, &self.server)?))
     }
 }
 

@@ -50,8 +50,9 @@ pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
             tracing::warn!("the cluster keys in the store are encrypted with another server token");
             return Ok(false);
         };
-        let own = Bundle::read(server)?;
-        if !is_outdated(&stored, revision, &own, server)? {
+        let is_own_later = revision < Known::read(server).bundle_revision;
+        let newest = stored.newest(&Bundle::read(server)?.rotated()?, is_own_later, server)?;
+        if newest == stored.rotated()? {
             let has_changed = stored.write_rotated(server)?;
             Known::update(server, |known| known.bundle_revision = revision);
             return Ok(has_changed);
@@ -59,33 +60,9 @@ pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
         tracing::warn!(
             "the store has an older CA or service-account key than this master: replacing them in the store"
         );
-        put(store, server, &stored.with_rotated(&own.rotated()?), revision).await?;
+        put(store, server, &stored.with_rotated(&newest), revision).await?;
     }
     bail!("too many conflicting updates of the cluster keys; try again")
-}
-
-/// Returns whether the bundle that is `stored` at `revision` is older than `own`, the files of the master in `server`. The revision alone
-/// does not decide that, because the master may have recorded none, or one of an empty cluster that it started after losing its store.
-fn is_outdated(stored: &Bundle, revision: i64, own: &Bundle, server: &Path) -> Result<bool> {
-    if stored.rotated()? == own.rotated()? || own.trusts_ca_retired_by(stored)? {
-        return Ok(false);
-    }
-    let known = Known::read(server).bundle_revision;
-    if known == Known::ASSUMED_NEWEST && rotates_away_from(&stored.rotated()?, &own.rotated()?) {
-        return Ok(false);
-    }
-    if revision < known || stored.trusts_ca_retired_by(own)? {
-        return Ok(true);
-    }
-    // Files that have a retired key themselves prove nothing: an operator has put them back.
-    Ok(stored.has_retired_key(server)? && !own.has_retired_key(server)?)
-}
-
-/// Returns whether `stored` is in the middle of a rotation that replaces a key of `own`, and of which `own` knows nothing.
-fn rotates_away_from(stored: &RotatedFiles, own: &RotatedFiles) -> bool {
-    [("ca.key", "ca-former.key"), ("sa.key", "sa-former.key")]
-        .into_iter()
-        .any(|(key, former)| !own.contains_key(former) && own.contains_key(key) && stored.get(former) == own.get(key))
 }
 
 /// Writes the cluster's cryptographic keys from this master's files to the store, unless the store already has the same keys.

@@ -17,15 +17,19 @@ fn chain(pem: &str) -> Vec<Der> {
     found.expect("certificates")
 }
 
-/// Applies a rotation step to the files in `dir`, as a master does when it learns of the step.
-fn step(pki: &Pki, dir: &Path, what: Rotated, step: RotationStep) -> Result<(), String> {
+fn read_rotated(dir: &Path) -> RotatedFiles {
     let mut held = RotatedFiles::new();
     for name in ROTATED_FILES {
         if let Some(text) = files::read_if_there(&dir.join(name)).expect("readable") {
             held.insert(name.to_owned(), text);
         }
     }
-    let after = rotate(&held, what, step, SystemTime::now()).map_err(|error| error.to_string())?;
+    held
+}
+
+/// Applies a rotation step to the files in `dir`, as a master does when it learns of the step.
+fn step(pki: &Pki, dir: &Path, what: Rotated, step: RotationStep) -> Result<(), String> {
+    let after = rotate(&read_rotated(dir), what, step, SystemTime::now()).map_err(|error| error.to_string())?;
     for name in ROTATED_FILES {
         match after.get(name) {
             Some(text) => files::write(&dir.join(name), text.as_bytes(), files::PRIVATE).expect("written"),
@@ -113,6 +117,51 @@ fn service_account_key_rotation_can_be_begun_reverted_and_finished() {
     assert_eq!(keys(), [both[0].clone()]);
     let public = files::read(&dir.join("sa.pub")).expect("public");
     assert_eq!(public.matches("BEGIN PUBLIC KEY").count(), 1);
+}
+
+fn first_files() -> RotatedFiles {
+    let directory = tempfile::tempdir().expect("directory");
+    drop(pki(directory.path()));
+    read_rotated(directory.path())
+}
+
+fn after_steps(start: &RotatedFiles, what: Rotated, steps: &[RotationStep]) -> RotatedFiles {
+    steps.iter().fold(start.clone(), |held, next| rotate(&held, what, *next, SystemTime::now()).expect("rotated"))
+}
+
+#[test]
+fn finished_rotations_of_both_sides_survive_whichever_side_seems_later() {
+    use RotationStep::{Begin, Finish};
+    let first = first_files();
+    let new_ca = after_steps(&first, Rotated::Ca, &[Begin, Finish]);
+    let new_key = after_steps(&first, Rotated::ServiceAccountKey, &[Begin, Finish, Begin, Finish]);
+    for is_own_later in [false, true] {
+        for (stored, own) in [(&new_ca, &new_key), (&new_key, &new_ca)] {
+            let kept = newest(stored, own, is_own_later, &|_| false);
+            assert_eq!((&kept[CA_KEY], &kept[TOKEN_KEY]), (&new_ca[CA_KEY], &new_key[TOKEN_KEY]));
+            assert_eq!(newest(&kept, own, is_own_later, &|_| false), kept, "a master would write for ever");
+        }
+    }
+}
+
+#[test]
+fn rotation_in_progress_is_neither_undone_nor_replaced_by_a_lost_key() {
+    let first = first_files();
+    for (what, key) in [(Rotated::Ca, CA_KEY), (Rotated::ServiceAccountKey, TOKEN_KEY)] {
+        let begun = after_steps(&first, what, &[RotationStep::Begin]);
+        let reverted = after_steps(&begun, what, &[RotationStep::Revert]);
+        let mut damaged = begun.clone();
+        damaged.remove(key);
+        for (stored, own, is_own_later, expected) in [
+            (&begun, &first, true, &begun),
+            (&first, &begun, true, &begun),
+            (&begun, &reverted, true, &reverted),
+            (&reverted, &begun, false, &reverted),
+            (&begun, &damaged, true, &begun),
+        ] {
+            assert_eq!(&newest(stored, own, is_own_later, &|_| false), expected, "{what:?}");
+        }
+    }
 }
 
 #[test]

@@ -114,6 +114,22 @@ fn second_restore_on_a_new_machine_takes_the_keys_and_tokens_of_a_later_snapshot
 
 #[test]
 fn second_restore_takes_the_snapshots_newer_ca_and_keeps_the_masters_newer_service_account_key() -> Result<()> {
+    let [of_snapshot, of_master, restored] = restore_twice("rotate-ca", "rotate-service-account-key")?;
+    ensure!(restored[..2] == of_snapshot[..2], "the revoked CA has stayed");
+    ensure!(restored[2] == of_master[2], "the revoked service-account key is back");
+    Ok(())
+}
+
+#[test]
+fn second_restore_takes_the_snapshots_newer_service_account_key_and_keeps_the_masters_newer_ca() -> Result<()> {
+    let [of_snapshot, of_master, restored] = restore_twice("rotate-service-account-key", "rotate-ca")?;
+    ensure!(restored[2] == of_snapshot[2], "the revoked service-account key has stayed");
+    ensure!(restored[..2] == of_master[..2], "the revoked CA is back");
+    Ok(())
+}
+
+/// Restores an earlier and then a later snapshot on a new machine. Returns the keys after each of the two rotations, and at the end.
+fn restore_twice(between_snapshots: &str, between_restores: &str) -> Result<[Vec<String>; 3]> {
     let network = Network::new()?;
     let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
     let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
@@ -123,20 +139,16 @@ fn second_restore_takes_the_snapshots_newer_ca_and_keeps_the_masters_newer_servi
         keys(master)
     };
     on(&master, &["snapshot", "save", &earlier])?;
-    let with_new_ca = rotate(&master, "rotate-ca")?;
+    let of_snapshot = rotate(&master, between_snapshots)?;
     on(&master, &["snapshot", "save", &later])?;
 
     master.kill()?;
     fs::remove_dir_all(master.data_dir().join("server"))?;
     on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
     start(&mut master)?;
-    let with_new_key = rotate(&master, "rotate-service-account-key")?;
+    let of_master = rotate(&master, between_restores)?;
     master.kill()?;
     on(&master, &["cluster", "restore", &later])?;
     start(&mut master)?;
-
-    let restored = keys(&master)?;
-    ensure!(restored[..2] == with_new_ca[..2], "the revoked CA has stayed");
-    ensure!(restored[2] == with_new_key[2], "the revoked service-account key is back");
-    Ok(())
+    Ok([of_snapshot, of_master, keys(&master)?])
 }
