@@ -149,6 +149,14 @@ impl Bundle {
         self
     }
 
+    /// Returns this bundle's server token and settings with the CAs and keys of `own`. A file that `own` lacks stays, unless a rotation
+    /// can remove it.
+    pub fn with_keys_of(&self, own: Self) -> Result<Self> {
+        let (rotated, mut files) = (own.rotated()?, self.0.clone());
+        files.extend(own.0.into_iter().filter(|(name, _)| name.starts_with("tls/") || name == ENCRYPTION_KEY_FILE));
+        Ok(Self(files).with_rotated(&rotated))
+    }
+
     /// Writes the files of this bundle, the CAs, keys and settings that all masters share, below the directory `server`. Each is readable
     /// only by its owner.
     pub fn write(&self, server: &Path) -> Result<()> {

@@ -236,7 +236,8 @@ impl Restore {
             let own = Bundle::read(&self.server)?;
             // A master that has lost its server token still knows the cluster's newest keys.
             if keeps_own && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
-                self.bundle = self.bundle.with_rotated(&own.rotated()?);
+                self.bundle.with_keys_of(own)?.write(&self.staging.path())?;
+                self.bundle.add_root_keys(&self.staging.path())?;
                 let mut known = known_on(&self.server);
                 // A master that has another server token has encrypted its pre-shared tokens with that.
                 if server_token::read(&self.server).is_ok_and(|token| token.is_some()) {
@@ -246,8 +247,8 @@ impl Restore {
             } else {
                 // A master of the same cluster keeps this file, by which it knows to keep its address.
                 outdated.push(ADMIN_KUBECONFIG);
+                self.bundle.write(&self.staging.path())?;
             }
-            self.bundle.write(&self.staging.path())?;
             outdated.extend([settings::last_start::FILE, copy::FILE]);
         }
         Ok(Restored { aside: self.staging.commit(&outdated)?, former_members: self.members })

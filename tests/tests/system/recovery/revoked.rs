@@ -10,10 +10,10 @@ use super::restore::{WAIT_TIMEOUT, master, on, start};
 const OLD_TOKEN: &str = "the pre-shared token that has leaked";
 const NEW_TOKEN: &str = "the pre-shared token that replaces it";
 
-/// Returns the master's CA, the CA's key and the service-account key.
+/// Returns the master's CA, the CA's key, the service-account key and the key of the front proxy's CA.
 fn keys(master: &Machine) -> Result<Vec<String>> {
     let read = |name| Ok(fs::read_to_string(master.data_dir().join("server/tls").join(name))?);
-    ["ca.crt", "ca.key", "sa.key"].into_iter().map(read).collect()
+    ["ca.crt", "ca.key", "sa.key", "front-proxy-ca.key"].into_iter().map(read).collect()
 }
 
 /// Returns what `xebec check` says about an agent that would join `master` with the pre-shared token `secret`.
@@ -35,6 +35,11 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
     let snapshot = on(&master, &["snapshot", "save"])?;
     token(&master.kubeconfig(), &["delete", leaked.trim()])?;
     token(&master.kubeconfig(), &["rotate", "--new-token", NEW_TOKEN])?;
+    master.kill()?;
+    ["tls/front-proxy-ca.crt", "tls/front-proxy-ca.key"]
+        .iter()
+        .try_for_each(|file| fs::remove_file(server.join(file)))?;
+    start(&mut master)?;
     for (rotation, lost_files) in
         [("rotate-service-account-key", &["store/store.json"][..]), ("rotate-ca", &["store/store.json", "token"])]
     {
