@@ -24,8 +24,8 @@ pub(super) enum Stage {
     Identity,
     /// The stage of an undo that restores the objects that pods need in order to run, and the objects that impose restrictions on pods.
     Configuration,
-    /// The stage of an undo that restores ResourceQuotas. It comes after the stage for Secrets and PersistentVolumeClaims, so that a
-    /// namespace that was over its quota still gets them back.
+    /// The stage of an undo that restores ResourceQuotas and LimitRanges. It comes after the stage for Secrets and PersistentVolumeClaims,
+    /// so that a namespace that was over its limits still gets them back.
     Quota,
     Workload,
     /// The stage of an undo that restores Endpoints and all kinds that no earlier stage covers. It comes after the workloads, because a
@@ -37,7 +37,7 @@ pub(super) fn stage(entry: &Entry) -> Stage {
     match entry.change.group_resource() {
         NAMESPACES | CRDS => Stage::Container,
         ACCOUNTS | ("rbac.authorization.k8s.io", "roles" | "clusterroles") => Stage::Identity,
-        ("", "resourcequotas") => Stage::Quota,
+        ("", "resourcequotas" | "limitranges") => Stage::Quota,
         PODS | ("", "replicationcontrollers") | ("apps" | "batch", _) => Stage::Workload,
         ENDPOINTS => Stage::Rest,
         ("" | "rbac.authorization.k8s.io" | "resource.k8s.io", _)

@@ -340,6 +340,12 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn claim_is_restored_before_a_limit_range_that_could_reject_it() {
+        let all = journal(&["delete persistentvolumeclaims/data a", "delete limitranges/small b", "delete pods/web c"]);
+        assert!(all.iter().map(stage).is_sorted_by(|one, next| one < next));
+    }
+
+    #[test]
     fn undo_restores_a_pvc_even_if_the_journal_has_its_removal_but_not_its_delete_request() {
         let removal = "finalize persistentvolumeclaims/data claim";
         check(&[removal], &[1], "Restore claim");
