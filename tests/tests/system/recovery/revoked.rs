@@ -40,9 +40,11 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
         .iter()
         .try_for_each(|file| fs::remove_file(server.join(file)))?;
     start(&mut master)?;
-    for (rotation, lost_files) in
-        [("rotate-service-account-key", &["store/store.json"][..]), ("rotate-ca", &["store/store.json", "token"])]
-    {
+    for (rotation, lost_files) in [
+        ("rotate-service-account-key", &["store/store.json"][..]),
+        ("rotate-service-account-key", &["tls/sa.key"]),
+        ("rotate-ca", &["store/store.json", "token"]),
+    ] {
         xebec(&master.kubeconfig(), &["certificate", rotation])?;
         xebec(&master.kubeconfig(), &["certificate", rotation, "--finish"])?;
         let rotated = keys(&master)?;
