@@ -105,6 +105,12 @@ impl Bundle {
         self.had_ca(&node::pem_key_hash(&other.ca()?)?)
     }
 
+    /// Returns whether `other` has another CA for the store or for the front proxy. These CAs are replaced by hand, without a rotation.
+    pub fn differs_in_internal_ca(&self, other: &Self) -> bool {
+        let mut authorities = self.0.iter().filter(|(name, _)| name.ends_with("-ca.crt"));
+        authorities.any(|(name, own)| other.0.get(name).is_some_and(|its| its != own))
+    }
+
     /// Returns the newer CA and service-account key of this bundle and of `own`, which the master in `server` has. `is_own_later` decides
     /// if the keys do not.
     pub fn newest(&self, own: &RotatedFiles, is_own_later: bool, server: &Path) -> Result<RotatedFiles> {

@@ -265,7 +265,9 @@ impl Restore {
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
-            if !is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
+            if is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
+                self.refuse_other_cas()?;
+            } else {
                 let keys = self.surviving_keys(current)?;
                 puts.push((Bytes::from_static(stored_keys::KEY), stored_keys::encrypted(&self.server, &keys)?));
             }
@@ -282,6 +284,18 @@ impl Restore {
             puts.extend(record.map(|value| (settings::KEY, value)));
         }
         init_new_cluster(restored, current.own(), &all, current.revision(), puts)
+    }
+
+    /// Fails if this master has CAs from an earlier restore that the snapshot has replaced. Keeping them would accept revoked certificates,
+    /// and without them the masters of that restore could not be told to stop.
+    fn refuse_other_cas(&self) -> Result<()> {
+        ensure!(
+            !Bundle::read(&self.server)?.differs_in_internal_ca(&self.bundle),
+            "nothing was restored: the snapshot has other CAs for the store or the front proxy than this master has from its last \
+             restore. Stop all masters, move {} away, and restore again with --token and the content of its file `token`",
+            self.server.display()
+        );
+        Ok(())
     }
 
     /// Returns this master's keys, with the newest CA and service-account key among its files, its `current` store and the snapshot.

@@ -23,6 +23,14 @@ fn check_join(master: &Machine, secret: &str) -> Result<String> {
     Ok(run(command.arg(format!("--server=https://{}:6443", master.host.address)), "")?.stdout)
 }
 
+fn replace_front_proxy_ca(master: &mut Machine) -> Result<()> {
+    master.kill()?;
+    for file in ["front-proxy-ca.crt", "front-proxy-ca.key"] {
+        fs::remove_file(master.data_dir().join("server/tls").join(file))?;
+    }
+    start(master)
+}
+
 #[test]
 fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()> {
     let network = Network::new()?;
@@ -35,11 +43,7 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
     let snapshot = on(&master, &["snapshot", "save"])?;
     token(&master.kubeconfig(), &["delete", leaked.trim()])?;
     token(&master.kubeconfig(), &["rotate", "--new-token", NEW_TOKEN])?;
-    master.kill()?;
-    ["tls/front-proxy-ca.crt", "tls/front-proxy-ca.key"]
-        .iter()
-        .try_for_each(|file| fs::remove_file(server.join(file)))?;
-    start(&mut master)?;
+    replace_front_proxy_ca(&mut master)?;
     for (rotation, lost_files) in [
         ("rotate-service-account-key", &["store/store.json"][..]),
         ("rotate-service-account-key", &["tls/sa.key"]),
@@ -132,6 +136,32 @@ fn second_restore_takes_the_snapshots_newer_service_account_key_and_keeps_the_ma
     let [of_snapshot, of_master, restored] = restore_twice("rotate-service-account-key", "rotate-ca")?;
     ensure!(restored[2] == of_snapshot[2], "the revoked service-account key has stayed");
     ensure!(restored[..2] == of_master[..2], "the revoked CA is back");
+    Ok(())
+}
+
+#[test]
+fn second_restore_is_refused_if_it_would_keep_a_replaced_ca_and_its_advice_works() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
+    let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
+    let [server, aside] = ["server", "aside"].map(|name| master.data_dir().join(name));
+    on(&master, &["snapshot", "save", &earlier])?;
+    replace_front_proxy_ca(&mut master)?;
+    let newest = keys(&master)?;
+    on(&master, &["snapshot", "save", &later])?;
+
+    master.kill()?;
+    fs::remove_dir_all(&server)?;
+    on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
+    start(&mut master)?;
+    master.kill()?;
+    let refusal = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
+    contains(&refusal, "nothing was restored: the snapshot has other CAs")?;
+
+    fs::rename(&server, &aside)?;
+    on(&master, &["cluster", "restore", &later, "--token", fs::read_to_string(aside.join("token"))?.trim()])?;
+    start(&mut master)?;
+    ensure!(keys(&master)? == newest, "the replaced CA has stayed");
     Ok(())
 }
 
