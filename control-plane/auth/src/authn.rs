@@ -120,6 +120,7 @@ impl Authentication {
                     None => rejected = Some("the front proxy sent no user name".to_owned()),
                 }
             }
+            PeerCertificate::Client(certificate) if certificate.common_name.is_empty() => {}
             PeerCertificate::Client(certificate) => {
                 return Ok(Some(peer::certificate_user(certificate)));
             }

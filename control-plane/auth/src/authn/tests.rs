@@ -13,6 +13,7 @@ use crate::rbac::bootstrap_objects;
 use crate::tokens::TokenConfig;
 
 struct Cluster {
+    directory: std::path::PathBuf,
     pki: Pki,
     tokens: ServiceAccountTokens,
     authentication: Authentication,
@@ -29,7 +30,8 @@ fn cluster() -> Cluster {
         tls_sans: Vec::new(),
     };
     // The certificates live on in memory; node_identity is not asked for after the directory is gone.
-    let pki = Pki::load_or_create(&dir.keep(), &config).expect("certificates");
+    let directory = dir.keep();
+    let pki = Pki::load_or_create(&directory, &config).expect("certificates");
     let objects = Arc::new(Objects::default());
     objects.put("", "serviceaccounts", json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}));
     for object in bootstrap_objects(Features::NEWEST) {
@@ -40,7 +42,7 @@ fn cluster() -> Cluster {
     let tokens = ServiceAccountTokens::new(token_config, key, objects.clone());
     let trust = pki.client_trust().expect("trust");
     let authentication = Authentication::new(trust, tokens.clone(), objects.clone(), Default::default());
-    Cluster { pki, tokens, authentication, objects }
+    Cluster { directory, pki, tokens, authentication, objects }
 }
 
 fn headers(list: &[(&str, &str)]) -> HeaderMap {
@@ -62,6 +64,21 @@ impl Cluster {
         let found = found.as_ref().map(|u| (u.name.clone(), u.groups.join(" "))).map_err(|c| *c);
         assert_eq!(found, expect.map(|(n, g)| (n.to_owned(), g.to_owned())), "{list:?}");
     }
+}
+
+#[tokio::test]
+async fn certificate_without_a_common_name_identifies_nobody() {
+    let cluster = cluster();
+    let ca_key = std::fs::read_to_string(cluster.directory.join("ca.key")).expect("file");
+    let ca_key = rcgen::KeyPair::from_pem(&ca_key).expect("key");
+    let ca = rcgen::Issuer::from_ca_cert_pem(&cluster.pki.ca_pem(), ca_key).expect("CA");
+    let mut subject = rcgen::CertificateParams::default();
+    subject.distinguished_name = rcgen::DistinguishedName::new();
+    subject.distinguished_name.push(rcgen::DnType::OrganizationName, "team");
+    let key = rcgen::KeyPair::generate().expect("key");
+    let pair =
+        KeyPairPem { certificate: subject.signed_by(&key, &ca).expect("signed").pem(), key: key.serialize_pem() };
+    cluster.check(&[], Some(&pair), Ok(("system:anonymous", "system:unauthenticated"))).await;
 }
 
 #[tokio::test]
