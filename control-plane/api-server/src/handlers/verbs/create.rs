@@ -99,10 +99,10 @@ async fn admit(
     insert(core, cx, resource, attributes, object, base, unparsed).await
 }
 
-/// Rejects a new object that has a resourceVersion. Upstream checks this only when it stores the object, so any other error is reported
-/// first, and a dry run is not rejected.
+/// Rejects a new object that has a resourceVersion above 0. Upstream checks this only when it stores the object, so any other error is
+/// reported first, and a dry run is not rejected.
 fn require_no_version(object: &mut Value, dry_run: bool) -> Result<(), Status> {
-    if object.resource_version().is_empty() {
+    if matches!(object.resource_version().parse::<u64>(), Ok(0) | Err(_)) {
         object.remove_field(&["metadata", "resourceVersion"]);
     } else if !dry_run {
         let why = "resourceVersion should not be set on objects to be created";
@@ -202,4 +202,18 @@ async fn tried(core: &Core, resource: &Resource, key: &str, name: &str, value: B
         return Err(already_exists(resource, name, existing.as_deref()));
     }
     resource.shown(value).await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn resource_version_that_names_no_revision_is_dropped_from_a_new_object() {
+        for version in ["", "0", "x"] {
+            let mut object = json!({"metadata": {"resourceVersion": version}});
+            assert!(super::require_no_version(&mut object, false).is_ok());
+            assert_eq!(object, json!({"metadata": {}}));
+        }
+    }
 }
