@@ -70,6 +70,11 @@ fn explanation(hears_leader: bool, has_moved: bool, responding: usize, voters: u
             "this master has a new address, and too few of the other members respond to register it",
             "start the other members, or give this master its old address; if they are lost for good, see docs/disaster-recovery.md",
         )
+    } else if has_moved && responding > voters / 2 {
+        (
+            "this master has a new address, which the other members have not registered yet",
+            "wait; if this lasts, open its peer port to the other members, or give this master its old address",
+        )
     } else if responding > voters / 2 {
         (
             "a majority of the masters responds, but this master knows no leader yet",
@@ -122,6 +127,7 @@ mod tests {
     fn quorum_advice_does_not_count_a_master_whose_address_has_changed_towards_the_majority() {
         assert!(explanation(false, true, 2, 3).0.contains("new address"));
         assert!(explanation(false, true, 3, 3).1.starts_with("wait"));
+        assert!(explanation(false, true, 3, 3).1.contains("old address"));
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use super::prober::Prober;
 use super::query::{Query, Report};
 use super::state_machine::StateMachine;
 use super::types::{StoredMembership, TypeConfig};
-use crate::peer::{Kind, PeerError, Peers};
+use crate::peer::{Kind, Link, PeerError, Peers};
 use crate::planted::{Bug, planted};
 use crate::{Error, Leadership, limits};
 
@@ -60,8 +60,8 @@ async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     report.ok().map(Option::unwrap_or_default)
 }
 
-/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs, or if the voters that
-/// must commit the change do not respond. Any other change passes.
+/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs, if the member does not
+/// respond at the new ones, or if the other voters cannot commit the change. Any other change passes.
 pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     let Change::Publish { id, peer_urls: Some(new), .. } = change else {
         return Ok(());
@@ -81,25 +81,32 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
             return Err(Error::MemberExists);
         }
     }
+    let link = prober.peers.link(*id);
     if has_spare_voter(&prober.raft) {
         // An uncommitted change would shut the member out of its old address too.
         if !majority_responds_without(prober, *id) {
             return Err(Error::Unhealthy);
         }
+        check_reachable(&link, new).await?;
     } else if !prober.integrity.repairs.is_pending() {
-        // Neither this change nor its reversal can be committed without that member.
-        let link = prober.peers.link(*id);
-        if !link.responds_at(new).await {
-            tracing::warn!(
-                member = format_args!("{id:x}"),
-                new = new.join(","),
-                "rejected a member's new address, because it cannot be reached there"
-            );
-            return Err(Error::Unhealthy);
-        }
+        check_reachable(&link, new).await?;
+        // The change cannot be committed without that member.
         link.redirect(new);
     }
     Ok(())
+}
+
+/// Fails unless the member responds at its `new` URLs. Otherwise the move would cost its vote, and undoing it needs a majority.
+async fn check_reachable(link: &Link, new: &[String]) -> Result<(), Error> {
+    if link.responds_at(new).await {
+        return Ok(());
+    }
+    tracing::warn!(
+        member = format_args!("{:x}", link.id),
+        new = new.join(","),
+        "rejected a member's new address, because it cannot be reached there"
+    );
+    Err(Error::Unhealthy)
 }
 
 fn majority_responds_without(prober: &Prober, member: u64) -> bool {

@@ -211,17 +211,30 @@ async fn either_of_two_voters_can_restart_at_a_new_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_voters_can_return_from_an_address_that_the_other_cannot_reach() {
-    let mut cluster = Cluster::bootstrap_with(2, |config| config.peer_urls_may_change = true).await;
-    let follower = 1 - cluster.leader(None).await;
+    Box::pin(return_from_an_unreachable_address(2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_three_voters_can_return_from_an_unreachable_address_after_another_has_failed() {
+    Box::pin(return_from_an_unreachable_address(3)).await;
+}
+
+/// Starts a follower at an address that the others cannot reach, stops all followers, and starts that one at its old address.
+async fn return_from_an_unreachable_address(voters: usize) {
+    let mut cluster = Cluster::bootstrap_with(voters, |config| config.peer_urls_may_change = true).await;
+    let leader = cluster.leader(None).await;
+    let follower = (leader + 1) % voters;
     cluster.shutdown(follower).await;
     let (right, wrong) = (cluster.configs[follower].clone(), free_url());
-    // The first byte that the leader sends there cuts the address off. The follower's own calls still arrive.
+    // The first byte that a member sends there cuts the address off. The follower's own calls still arrive.
     cluster.switch.cut_after(&wrong, 1);
     let config = &mut cluster.configs[follower];
     (config.peer_urls, config.listen_peer_urls) = (vec![wrong.clone()], vec![wrong.clone()]);
     cluster.start(follower).await;
     cluster.switch.until_cut(&wrong).await;
-    cluster.shutdown(follower).await;
+    for at in (0..voters).filter(|at| *at != leader) {
+        cluster.shutdown(at).await;
+    }
     cluster.configs[follower] = right;
     cluster.start(follower).await;
     within(cluster.member(follower).leadership().wait_for(|now| now.leader.is_some())).await.unwrap();
