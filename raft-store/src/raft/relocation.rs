@@ -14,6 +14,7 @@ use super::prober::Prober;
 use super::query::{Query, Report};
 use super::state_machine::StateMachine;
 use super::types::{StoredMembership, TypeConfig};
+use super::verifier::is_confirmed;
 use crate::peer::{Kind, Link, PeerError, Peers};
 use crate::planted::{Bug, planted};
 use crate::{Error, Leadership, limits};
@@ -88,6 +89,11 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
             return Err(Error::Unhealthy);
         }
         check_reachable(&link, new).await?;
+        // Probes are seconds old, and a voter that waits for a repair or for its disk responds to them too.
+        let vote = prober.raft.server_metrics().borrow_watched().vote;
+        if !is_confirmed(prober, vote).await {
+            return Err(Error::Unhealthy);
+        }
     } else if !prober.integrity.repairs.is_pending() {
         check_reachable(&link, new).await?;
         // The change cannot be committed without that member.

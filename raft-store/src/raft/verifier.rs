@@ -162,7 +162,7 @@ fn acknowledged(prober: &Prober, member: u64, vote: Vote) -> Acknowledged {
 
 /// Returns whether a majority of the voters confirms that this member is the leader in the term of `vote`. Only acknowledgements that
 /// follow this call count.
-async fn is_confirmed(prober: &Prober, vote: Vote) -> bool {
+pub async fn is_confirmed(prober: &Prober, vote: Vote) -> bool {
     let round = prober.raft.get_read_linearizer(ReadPolicy::ReadIndex);
     let round = tokio::time::timeout(PEER_RESPONSE_TIMEOUT / 2, round).await;
     matches!(round, Ok(Ok(read)) if read.read_log_id().log_id().leader_id.term == vote.leader_id.term)

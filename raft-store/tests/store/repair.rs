@@ -270,6 +270,31 @@ async fn voter_that_moved_while_another_is_down_can_return_to_its_old_address() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_that_moved_while_another_awaits_its_repair_can_return_to_its_old_address() {
+    let mut cluster = Cluster::bootstrap_with(3, |config| config.peer_urls_may_change = true).await;
+    let leader = cluster.leader(None).await;
+    let (moved, damaged) = ((leader + 1) % 3, (leader + 2) % 3);
+    put(cluster.member(damaged), "a", "before").await;
+    cluster.shutdown(damaged).await;
+    cluster.shutdown(moved).await;
+    delete_segments(&cluster.configs[damaged].data_dir);
+    let repaired = tokio::spawn(Store::open(cluster.configs[damaged].clone()));
+    let (old, new) = (cluster.configs[moved].clone(), free_url());
+    let config = &mut cluster.configs[moved];
+    (config.peer_urls, config.listen_peer_urls) = (vec![new.clone()], vec![new.clone()]);
+    // More than one handshake, so the leader has decided on the first request by then.
+    cluster.switch.cut_after(&new, 250);
+    cluster.start(moved).await;
+    cluster.switch.until_cut(&new).await;
+    cluster.shutdown(moved).await;
+    cluster.configs[moved] = old;
+    cluster.start(moved).await;
+    cluster.members[damaged] = Some(within(repaired).await.unwrap().unwrap());
+    put(cluster.member(moved), "a", "after").await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
     let mut cluster = Cluster::bootstrap(3).await;
     let value = "a value in a block";
