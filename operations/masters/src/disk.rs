@@ -1,4 +1,4 @@
-//! A master's health check `disk`, which covers its own disk and any other condition that makes the store reject writes. While the disk is
+//! A master's health checks `disk`, for its own disk and damaged data, and `store-space`, for the alarm NOSPACE. While the disk is
 //! low, the node on this machine gets a share of the store's reserved disk space, so that it can terminate pods.
 
 use std::path::{Path, PathBuf};
@@ -27,9 +27,11 @@ const FIX_CORRUPT: &str = "run `xebec member remove` for that master, then `xebe
 /// Reports the state of the disk and the store's alarms to `health` until `stop` is cancelled.
 pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: CancellationToken) {
     let check = health.check("disk", "check the disk of the data directory");
+    // All masters share this alarm, and still serve the deletions that end it. So it must not make them unready (ADR 0064).
+    let space = health.check("store-space", FIX_QUOTA);
     let work = || async {
         tokio::join!(
-            report(&store, &server, &check),
+            report(&store, &server, &check, &space),
             crate::alarms::keep_clearing(&store),
             crate::peers::keep_recording(&store, &server),
             crate::unstarted::keep_removing(&store),
@@ -40,7 +42,7 @@ pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: Cancel
     task.keep_running(stop, work).await;
 }
 
-async fn report(store: &Store, server: &Path, check: &Check) {
+async fn report(store: &Store, server: &Path, check: &Check, space: &Check) {
     loop {
         let alarms = store.known_alarms();
         let members = if alarms.is_empty() { Vec::new() } else { store.status().members };
@@ -51,10 +53,10 @@ async fn report(store: &Store, server: &Path, check: &Check) {
         let damage =
             store.damage().map(|damage| (format!("the datastore is damaged: {damage}"), FIX_DAMAGE.to_owned()));
         let own = damage.or_else(|| disk_problem(&store.disk_status(), server));
-        match own.or_else(|| alarm_problem(&alarms, name)) {
-            Some((cause, fix)) => check.fail_with_fix(cause, fix),
-            None => check.pass(),
-        }
+        let is_only_space = own.is_none() && alarms.iter().all(|alarm| alarm.kind == AlarmKind::NoSpace);
+        let (affected, other) = if is_only_space { (space, check) } else { (check, space) };
+        affected.fail_each(own.or_else(|| alarm_problem(&alarms, name)));
+        other.pass();
         sleep(PERIOD).await;
     }
 }

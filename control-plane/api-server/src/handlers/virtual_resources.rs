@@ -101,7 +101,7 @@ fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<
     let problems = core.health.problems();
     let item = |name: &str| {
         let own: &[&str] = match name {
-            "etcd-0" => &["disk"],
+            "etcd-0" => &["disk", "store-space"],
             "controller-manager" => &["controllers", "controller-backoff", "leader-start"],
             _ => &["controller-backoff", "leader-start"],
         };

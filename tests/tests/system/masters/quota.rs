@@ -15,6 +15,11 @@ fn writes_resume_after_the_quota_alarm_once_objects_are_deleted() -> Result<()> 
     let create = || kubectl.run_with("create --raw /api/v1/namespaces/default/configmaps -f -", &object);
     let rejection = (0..50).find_map(|_| create().err()).context("the quota is not reached")?;
     contains(&format!("{rejection:#}"), "out of space")?;
+    eventually("the master is ready, and reports the alarm", Duration::from_secs(90), || {
+        // A compaction may have ended the alarm.
+        let _ = create();
+        contains(&kubectl.run("get --raw /readyz?verbose")?, "[!]store-space warning")
+    })?;
     kubectl.run("delete configmaps --all --wait=false")?;
     eventually("writes resume", Duration::from_secs(90), create).map(drop)
 }
