@@ -97,11 +97,11 @@ async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     response.context("the API does not respond")?
 }
 
-/// Fails unless the master is ready.
+/// Fails unless the master is ready, and the store has space.
 pub async fn api(client: &Client) -> Result<()> {
     let readyz = masters::readyz(client).await?;
     let lines = Vec::from_iter(readyz.problems.iter().map(Problem::to_string));
-    ensure!(readyz.is_ready, "the API is not ready: {}", lines.join("; "));
+    ensure!(readyz.accepts_writes(), "the API is not ready: {}", lines.join("; "));
     Ok(())
 }
 

@@ -25,6 +25,13 @@ pub struct Readyz {
     pub problems: Vec<Problem>,
 }
 
+impl Readyz {
+    /// Returns whether the master is ready, and the store has space. Without space, a master that an upgrade restarts has no heartbeat.
+    pub fn accepts_writes(&self) -> bool {
+        self.is_ready && self.problems.iter().all(|problem| problem.check != "store-space")
+    }
+}
+
 pub async fn readyz(client: &Client) -> Result<Readyz> {
     let request = http::Request::get("/readyz?verbose").body(Vec::new().into())?;
     let response = client.send(request).await;
@@ -173,6 +180,13 @@ impl Master {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ready_master_accepts_writes_unless_the_store_is_out_of_space() {
+        let ready = |body: &str| Readyz { is_ready: true, problems: failed_checks(body) };
+        assert!(ready("[!]history warning: reason withheld").accepts_writes());
+        assert!(!ready("[!]store-space warning: reason withheld").accepts_writes());
+    }
 
     #[test]
     fn readyz_failures_and_warnings_are_extracted_as_check_cause_and_fix() {
