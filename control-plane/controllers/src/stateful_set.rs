@@ -95,6 +95,7 @@ impl Controller for StatefulSetController {
             return Ok(());
         }
         let set = set.as_ref();
+        let retained = self.retain_claims(set).await;
         let (client, selector) = (&self.context.client, selector(set)?);
         let candidates = owned_and_orphans(&self.pods, set, &selector);
         let is_member = |pod: &Pod| selector.matches(pod.labels()) && ordinal(set, pod).is_some();
@@ -129,7 +130,7 @@ impl Controller for StatefulSetController {
         let status = plan::status(set, &pods, &deleted, &revisions, now, features);
         self.report(key, set, status).await?;
         self.clean_up_history(set, &history, &pods, &revisions).await?;
-        failure.map_or(Ok(()), Err)
+        failure.map_or(retained, Err)
     }
 }
 
@@ -245,6 +246,16 @@ impl StatefulSetController {
                     self.context.recorder.record_for(set, EventType::Warning, "FailedCreate", message);
                     return Err(status.into());
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies `whenDeleted: Retain` to all claims of the set. The plan does not reach those whose pod is missing or must wait.
+    async fn retain_claims(&self, set: &StatefulSet) -> Outcome {
+        for claim in self.claims.by_owner(set.uid()) {
+            if let Some(changed) = claims::retained(set, &claim) {
+                self.context.client.replace(&changed, "").await?;
             }
         }
         Ok(())

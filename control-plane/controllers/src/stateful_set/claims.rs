@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::identity::ordinal;
-use crate::support::{Meta, controller_of, owner_reference};
+use crate::support::{Meta, controller_of, is_controlled_by, owner_reference};
 
 pub(super) fn templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
     set.spec.volume_claim_templates.as_deref().unwrap_or_default()
@@ -115,6 +115,16 @@ pub(super) fn with_owner(
     }
     let mut changed = claim.clone();
     changed.metadata.owner_references = Some(wanted).filter(|all| !all.is_empty());
+    Some(changed)
+}
+
+/// Returns the claim without its reference to the set, if the set still controls it although the policy is `whenDeleted: Retain`.
+pub(super) fn retained(set: &StatefulSet, claim: &PersistentVolumeClaim) -> Option<PersistentVolumeClaim> {
+    if deletes(set).0 || claim.namespace() != set.namespace() || !is_controlled_by(claim, set) || !is_of(set, claim) {
+        return None;
+    }
+    let mut changed = claim.clone();
+    changed.metadata.owner_references.as_mut()?.retain(|owner| owner.uid != set.uid());
     Some(changed)
 }
 

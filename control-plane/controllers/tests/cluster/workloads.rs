@@ -134,3 +134,24 @@ async fn parallel_stateful_set_creates_its_other_pods_while_one_claim_is_being_d
     cluster.eventually_list::<Pod>("default", |all| names(all) == ["w-0", "w-2"]).await;
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn stateful_set_without_pods_releases_its_claims_when_its_policy_becomes_retain() {
+    let cluster = Cluster::start().await;
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let spec = json!({"replicas": 0, "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]});
+    let set = cluster.create_in::<StatefulSet>("default", workload(spec)).await;
+    let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "w", "uid": set.metadata.uid, "controller": true});
+    let left = json!({"metadata": {"name": "data-w-0", "ownerReferences": [owner]}, "spec": claim});
+    cluster.create_in::<PersistentVolumeClaim>("default", left).await;
+    // Once its protection is restored, the controllers have seen the claim.
+    cluster.merge::<PersistentVolumeClaim>("default", "data-w-0", json!({"metadata": {"finalizers": null}})).await;
+    let is_seen = |left: &PersistentVolumeClaim| left.metadata.finalizers.is_some();
+    cluster.eventually("default", "data-w-0", is_seen).await;
+    let retain = json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}}});
+    cluster.merge::<StatefulSet>("default", "w", retain).await;
+    let is_free = |left: &PersistentVolumeClaim| left.metadata.owner_references.as_ref().is_none_or(Vec::is_empty);
+    cluster.eventually("default", "data-w-0", is_free).await;
+    cluster.stop().await;
+}
