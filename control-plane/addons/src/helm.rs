@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Config;
 use chart::Charts;
+pub use chart::RECORD;
 
 pub const GROUP: &str = "helm.cattle.io";
 /// The number of HelmCharts that are synced concurrently. It is two, because one chart's Helm hook may wait for the pod network that

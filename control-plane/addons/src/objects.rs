@@ -129,8 +129,8 @@ impl Object {
         let api_version = value.api_version().to_owned();
         let id = ObjectId::of(&value);
         value.remove_field(&["metadata", "namespace"]);
-        // The file may be the output of `kubectl get`.
-        for annotation in [ANNOTATION, CREATED] {
+        // The file may be the output of `kubectl get`. Restoring a controller's outdated record would make it repeat its work.
+        for annotation in [ANNOTATION, CREATED, crate::helm::RECORD, "deployment.kubernetes.io/revision"] {
             value.map_mut(&["metadata", "annotations"]).shift_remove(annotation);
         }
         value.sort_all_objects();
@@ -354,5 +354,19 @@ impl Api {
     pub async fn delete(&self, path: String, uid: &str) -> Result<(), Status> {
         let options = json!({"propagationPolicy": "Background", "preconditions": {"uid": uid}});
         self.client.raw(Verb::Delete, path, "application/json", options.to_string().into()).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_of_controllers_in_an_exported_object_are_not_applied() {
+        let object = |annotations: Value| Object::new(json!({"metadata": {"annotations": annotations}}));
+        let exported =
+            object(json!({"xebec.io/helm-release": "{}", "deployment.kubernetes.io/revision": "1", "own": "a"}));
+        assert!(exported.equals(&object(json!({"own": "a"}))));
+        assert!(!exported.equals(&object(json!({}))));
     }
 }

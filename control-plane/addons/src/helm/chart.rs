@@ -22,9 +22,9 @@ use crate::objects::Api;
 use crate::traefik::HOW_TO_ADJUST;
 
 const FINALIZER: &str = "xebec.io/helm-uninstall";
-/// The annotation that holds Xebec's [`Record`] of a HelmChart's release, such as where Helm stores it and whether it was installed for
+/// The annotation that holds Xebec's `Record` of a HelmChart's release, such as where Helm stores it and whether it was installed for
 /// this HelmChart.
-const RECORD: &str = "xebec.io/helm-release";
+pub const RECORD: &str = "xebec.io/helm-release";
 /// The annotation that names the controller that manages a HelmChart, in a cluster with several Helm controllers. Xebec ignores a HelmChart
 /// on which this annotation names another controller, or that has the annotation `UNMANAGED`.
 const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
