@@ -107,7 +107,11 @@ impl<'a> Pruner<'a> {
         };
         let api_version = group_version(crd.text(&["spec", "group"]), version.text(&["name"]));
         let path = format!("/apis/{api_version}/{}?limit=1", crd.text(&["spec", "names", "plural"]));
-        let list = self.api.get_json(&path).await?;
+        let list = match self.api.get_json(&path).await {
+            // The conversion webhook may be down, and the chart's upgrade that asks may be its repair.
+            Err(status) if status.code == 500 => return Ok(true),
+            list => list?,
+        };
         Ok(list.is_null() || !list.list(&["items"]).is_empty())
     }
 }

@@ -289,6 +289,10 @@ impl<'a> Charts<'a> {
         }
         let deployed = release.deployed(&self.api).await?;
         for object in deployed.as_ref().unwrap_or(current).data_objects(&self.client).await? {
+            // Even a write that changes nothing calls webhooks, which the last upgrade may have broken.
+            if object.is_kept {
+                continue;
+            }
             let keep = json!({"metadata": {"annotations": {RESOURCE_POLICY: "keep"}}});
             write(&self.client, Verb::Patch, object.path, keep).await?;
         }

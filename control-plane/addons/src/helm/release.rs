@@ -44,6 +44,8 @@ pub struct DataObject {
     pub id: ObjectId,
     pub path: String,
     pub reason: Reason,
+    /// Whether the live object already has the annotation that protects it from an upgrade.
+    pub is_kept: bool,
 }
 
 impl Release {
@@ -221,7 +223,8 @@ impl Revision {
                 && let Some((path, live)) = pruner.api.find(&id).await?
                 && let Some(reason) = pruner.risk_to_data(&id, &live).await?
             {
-                found.push(DataObject { id: ObjectId::of(&live), path, reason });
+                let is_kept = live.annotation(RESOURCE_POLICY) == Some("keep");
+                found.push(DataObject { id: ObjectId::of(&live), path, reason, is_kept });
             }
         }
         Ok(found)

@@ -31,6 +31,10 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi} } }
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: installed, annotations: {helm.sh/hook: post-install} }, data: {shown: "yes"} }
 {{ end }}
+{{ if .Values.extra }}
+---
+{{ toYaml .Values.extra }}
+{{ end }}
 {{ if .Values.hook }}
 ---
 apiVersion: v1
@@ -307,4 +311,39 @@ fn single_undo_command_restores_an_uninstalled_helm_release() -> Result<()> {
     prints(kubectl, uids, &before)?;
     setup.apply(&chart("shop", json!({"a": "next"})))?;
     setup.shows("shop", "2:next::")
+}
+
+#[test]
+fn release_is_upgraded_while_the_webhooks_of_its_data_are_down() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let down = json!({"service": {"namespace": "default", "name": "missing"}});
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let versions =
+        ["v1beta1", "v1"].map(|name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema}));
+    let crd = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "carts.example.com"},
+        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "carts", "kind": "Cart"}, "versions": versions,
+            "conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": down}}},
+    });
+    let deploy = |revision: u32| {
+        setup.apply(&chart("shop", json!({"a": revision, "claims": ["data"], "extra": crd})))?;
+        setup.shows("shop", &format!("{revision}:{revision}::"))
+    };
+    deploy(1)?;
+    prints(&setup.kubectl, "get carts -o name", "")?;
+    setup.apply(&json!({"apiVersion": "example.com/v1", "kind": "Cart", "metadata": {"name": "one"}}))?;
+    deploy(2)?;
+
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["persistentvolumeclaims"], "operations": ["UPDATE"]});
+    setup.apply(&json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "claims"},
+        "webhooks": [{"name": "claims.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "clientConfig": down,
+            "rules": [rule], "matchConditions": [{"name": "others", "expression": "!request.userInfo.username.endsWith(':helm-shop')"}]}],
+    }))?;
+    eventually("the webhook is called", WAIT_TIMEOUT, || {
+        setup.kubectl.fail("label pvc data a=b --dry-run=server", "")
+    })?;
+    deploy(3)
 }
