@@ -13,6 +13,7 @@ pub enum Reason {
     HoldsData,
     OwnsData,
     Finalizer,
+    ConfiguresChart,
     /// The object is not pruned because its manifest file may be missing or incomplete by accident. Unknown reasons that later Xebec
     /// versions have written are also read as this variant.
     #[serde(other)]
@@ -26,6 +27,7 @@ impl Reason {
             Self::HoldsData => "it may hold data",
             Self::OwnsData => "it owns a volume claim or other data",
             Self::Finalizer => "its finalizer may delete data",
+            Self::ConfiguresChart => "deleting it before its HelmChart would change the release's values",
             Self::Unconfirmed => "its file may be missing or incomplete by accident",
         }
     }

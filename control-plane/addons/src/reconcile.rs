@@ -11,6 +11,7 @@ use crate::addon::{Addon, is_bundled};
 use crate::objects::{Api, Object, ObjectId, is_managed};
 use crate::problems::{Problems, RETRY};
 use crate::prune::{Pruned, Pruner};
+use crate::prune_exemptions::Reason;
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
 
@@ -190,7 +191,15 @@ impl Reconciler {
         let (mut pruner, mut updated) = (Pruner::new(api), addons.to_vec());
         while let Some((_, id, at, is_confirmed)) = unwanted.pop() {
             let Addon { file, held, inventory, .. } = &mut updated[at];
-            match pruner.prune(&id, is_confirmed).await {
+            let chart = ObjectId { kind: "HelmChart".into(), ..id.clone() };
+            let has_left_with_chart =
+                id.kind == "HelmChartConfig" && !is_wanted(&chart) && addons.iter().any(|addon| addon.has(&chart));
+            let outcome = if has_left_with_chart {
+                Ok(Pruned::Held(Reason::ConfiguresChart))
+            } else {
+                pruner.prune(&id, is_confirmed).await
+            };
+            match outcome {
                 Ok(Pruned::Deleted) => self.record(file, "Pruned", format!("deleted {id}")),
                 Ok(Pruned::Held(reason)) => {
                     self.record(file, "PruneSkipped", format!("kept {id}: {}; see `xebec status`", reason.text()));

@@ -347,3 +347,19 @@ fn release_is_upgraded_while_the_webhooks_of_its_data_are_down() -> Result<()> {
     })?;
     deploy(3)
 }
+
+#[test]
+fn release_keeps_its_values_when_its_helm_chart_and_its_config_leave_their_manifest() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let file = folder(setup.cluster.data_dir())?.join("shop.yaml");
+    let other = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "other"}});
+    let config = object("HelmChartConfig", "shop", json!({"values": {"a": "config"}}));
+    fs::write(&file, format!("{other}\n{config}\n{}\n", chart("shop", json!({"a": "own"}))))?;
+    setup.shows("shop", "1:config::")?;
+    fs::write(&file, format!("{other}\n"))?;
+    super::has_event(&setup.kubectl, "deleting it before its HelmChart")?;
+    setup.kubectl.run("get helmchartconfig -n kube-system shop")?;
+    setup.shows("shop", "1:config::")
+}
