@@ -181,6 +181,8 @@ pub(super) fn proportional(deployment: &Deployment, new: Option<&ReplicaSet>, ol
             let newest = new.or_else(|| old.iter().max_by_key(|set| (set.created(), set.name().to_owned())));
             newest.map(|set| scale_to(set, wanted)).unwrap_or_default()
         }
+        // Even at the right size, the set must record the desired replicas, or the scaling event never ends.
+        [only] if is_scaling_event(deployment, &active) => vec![Scale { name: only.name().into(), to: wanted }],
         [only] => scale_to(only, wanted),
         _ if new.is_some_and(|set| is_saturated(deployment, set)) => scale_all_down(old),
         _ if Strategy::of(deployment) == Strategy::RollingUpdate => share(deployment, active),
@@ -322,6 +324,12 @@ mod tests {
         assert_eq!(text(&steps), "o=11 new=7");
         assert_eq!(text(&proportional(&deployment, None, &[set("o", 8, 8, 13)])), "o=15");
         assert!(is_scaling_event(&deployment, &[&set("o", 8, 8, 13)]));
+    }
+
+    #[test]
+    fn replica_set_of_the_right_size_is_scaled_only_if_it_records_other_desired_replicas() {
+        assert_eq!(text(&proportional(&deployment(8, "1", "0"), None, &[set("o", 8, 8, 11)])), "o=8");
+        assert_eq!(text(&proportional(&deployment(10, "1", "0"), None, &[set("o", 10, 10, 11)])), "");
     }
 
     #[test]
