@@ -15,6 +15,8 @@ const DATA: &str = "..data";
 /// The temporary name of the symbolic link to a volume's new content. The link is then renamed to `..data`, which switches the content
 /// atomically.
 const DATA_NEW: &str = "..data_tmp";
+/// The sticky bit, which marks a file as a mount point. The API allows no such mode for a volume's own files.
+const MOUNT_POINT_BIT: u32 = 0o1000;
 
 /// One file of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +51,12 @@ pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()>
     remove_unused(target, files, &fresh)?;
     // For the directory of the volume and the links in it.
     ownership::apply_fs_group(target, group, true)
+}
+
+/// Creates an empty file in a volume, on which another volume's file is mounted. It does not count as content, because rewriting the volume
+/// would remove that mount from the running container.
+pub fn create_nested_mount_file(path: &Path) -> io::Result<()> {
+    std::fs::File::create(path)?.set_permissions(std::fs::Permissions::from_mode(MOUNT_POINT_BIT | 0o644))
 }
 
 fn new_directory(target: &Path) -> io::Result<String> {
@@ -136,7 +144,12 @@ fn same(directory: &Path, files: &Files, group: Option<i64>) -> bool {
 
 fn count(directory: &Path) -> usize {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|e| if e.path().is_dir() { count(&e.path()) } else { 1 }).sum()
+    let files_in = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => count(&entry.path()),
+        Ok(metadata) if metadata.permissions().mode() & MOUNT_POINT_BIT != 0 => 0,
+        _ => 1,
+    };
+    entries.map(files_in).sum()
 }
 
 #[cfg(test)]
@@ -170,6 +183,19 @@ mod tests {
         assert_eq!((read("a").as_deref(), read("d/b")), (Some("3"), None));
         let names = std::fs::read_dir(dir.path()).expect("a directory").count();
         assert_eq!(names, 3, "a, ..data and its target");
+    }
+
+    #[test]
+    fn a_nested_mount_point_causes_no_rewrite_but_a_removed_empty_file_does() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let content = files(&[("d/a", "1"), ("d/empty", "")]);
+        write(dir.path(), &content, None).expect("written");
+        let point = dir.path().join("d/key");
+        create_nested_mount_file(&point).expect("created");
+        write(dir.path(), &content, None).expect("written");
+        assert!(point.exists());
+        write(dir.path(), &files(&[("d/a", "1")]), None).expect("written");
+        assert!(!dir.path().join("d/empty").exists());
     }
 
     #[test]

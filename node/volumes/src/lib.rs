@@ -69,6 +69,7 @@ pub use kubelet_dir::KubeletDir;
 use pod_certificates::PodCertificates;
 use request::Request;
 
+pub use atomic::create_nested_mount_file;
 pub use claims::Published;
 pub use driver::{Amount, Usage};
 pub use error::{OperationError, VolumeError};

@@ -19,7 +19,7 @@ pub(super) fn make_mount_points(outer: &cri::Mount, mounts: &[cri::Mount]) -> io
         match (source.is_ok_and(|source| !source.is_dir()), point.parent()) {
             (true, Some(parent)) => {
                 std::fs::create_dir_all(parent)?;
-                std::fs::File::create(&point)?;
+                node_volumes::create_nested_mount_file(&point)?;
             }
             _ => std::fs::create_dir_all(&point)?,
         }
