@@ -205,6 +205,10 @@ impl Kernel {
     /// Merges a newer plan and writes it to the kernel. If the current rules are unknown or a change is rejected, all rules are replaced.
     /// Returns the number of nftables transactions.
     pub(super) async fn sync_rules(&mut self, newer: Plan) -> Result<u32, NetworkError> {
+        // The base chains depend on it, and only a replacement writes them.
+        if newer.dns_has_other_proxy != self.plan.dns_has_other_proxy {
+            self.rules = None;
+        }
         let before = self.plan.merge(newer);
         let (plan, config, mut transactions) = (&self.plan, &self.config, 0);
         if let Some(rules) = self.rules.take() {

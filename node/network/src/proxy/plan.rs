@@ -45,6 +45,8 @@ pub(super) struct NodeState {
 pub(super) struct Plan {
     pub(super) services: BTreeMap<Key, Vec<PlannedPort>>,
     pub(super) host_ports: Vec<HostPort>,
+    /// Whether another proxy sends the queries for the cluster DNS to pods, so that no rule may claim its address.
+    pub(super) dns_has_other_proxy: bool,
     /// For each Service with a `healthCheckNodePort`, the health check that this node serves to the Service's load balancer.
     pub(super) health_checks: BTreeMap<Key, HealthCheck>,
     /// The keys of the Services whose proxy rules this plan describes, including Services that get no rules. `None` means all Services.
@@ -83,7 +85,12 @@ impl Plan {
         let replaced_dns =
             config.cluster_dns.filter(|ip| state.service_of_cluster_ip(*ip).is_some_and(|s| s.has_selector));
         let host_ports = host_ports.iter().filter(|port| port.is_in(family) && Some(port.pod_ip) != replaced_dns);
-        let mut plan = Plan { host_ports: host_ports.cloned().collect(), scope: scope.cloned(), ..Plan::default() };
+        let mut plan = Plan {
+            host_ports: host_ports.cloned().collect(),
+            dns_has_other_proxy: !config.services && replaced_dns.is_some(),
+            scope: scope.cloned(),
+            ..Plan::default()
+        };
         let services = state.some_services(scope).into_iter();
         for service in services.filter(|s| is_proxied(s, config) && !own.rejected.contains(&s.key())) {
             let service = in_family(service, config, own);
@@ -120,6 +127,7 @@ impl Plan {
         let scope = newer.scope.take().unwrap_or_else(all);
         let mut before =
             Plan { host_ports: std::mem::replace(&mut self.host_ports, newer.host_ports), ..Plan::default() };
+        self.dns_has_other_proxy = newer.dns_has_other_proxy;
         for key in scope {
             match newer.health_checks.remove(&key) {
                 Some(check) => self.health_checks.insert(key.clone(), check),

@@ -202,6 +202,36 @@ fn port_53_published_by_docker_does_not_capture_queries_to_the_cluster_dns() {
     }
 }
 
+#[test]
+fn without_the_service_proxy_other_dnat_rules_get_dns_queries_only_while_kube_dns_selects_pods() {
+    if let Some(reason) = missing(&["nft", "ip", "iptables"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let testbed = Testbed::new(ProxyMode::Nftables, false);
+    let dns = testbed.node.run(|| UdpSocket::bind("10.43.0.10:53").expect("a free port"));
+    dns.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+    let rule = "-m addrtype --dst-type LOCAL -p udp --dport 53 -j DNAT --to-destination 10.42.0.3:8080";
+    testbed.node.sh(&format!("iptables -w -t nat -A PREROUTING {rule}"));
+    let config = ProxyConfig { services: false, service_cidrs: Vec::new(), ..config(testbed.mode) };
+    let mut kernel = Kernel::new(config.clone());
+    let clients = [false, true, false].map(|selects_pods| (selects_pods, talker(&testbed.pods[0], "10.43.0.10:53")));
+    for (selects_pods, client) in clients {
+        let selector = if selects_pods { json!({"k8s-app": "kube-dns"}) } else { json!({}) };
+        let state = services(&json!({"clusterIP": "10.43.0.10", "selector": selector, "ports": [{"port": 53}]}), &[]);
+        let plan = Plan::new(&state, None, &config, &Default::default(), &[]);
+        kernel = testbed.node.block_on(move || async move {
+            kernel.sync_rules(plan).await.expect("rules are accepted");
+            kernel
+        });
+        if selects_pods {
+            assert!(talk(&client).starts_with("1 "));
+        } else {
+            client.send(b"?").expect("send");
+            dns.recv_from(&mut [0; 16]).expect("the query arrives");
+        }
+    }
+}
+
 /// `FIREWALL_SEED`, from 0 to 255, selects another run.
 #[test]
 fn long_form_of_connections_depend_only_on_the_owners_rules() {

@@ -1,18 +1,19 @@
-//! The sets, hooks and chains of the proxy's table that do not depend on any Service.
+//! The sets, hooks and chains of the proxy's table that belong to no single Service.
 
 use super::rules;
 use crate::config::{BRIDGE, MASQUERADE_MARK};
 use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::proxy::ProxyConfig;
+use crate::proxy::plan::Plan;
 
 /// The start of a rule that looks up the protocol and port of a packet to one of this node's addresses.
 const LOCAL_PORT: &str = "fib daddr type local meta l4proto . th dport";
 
 /// Returns the proxy's nftables rules for a cluster without Services.
-pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
+pub(super) fn base_rules(plan: &Plan, config: &ProxyConfig) -> Ruleset {
     let mut set = sets(config.family());
-    translation(&mut set, config);
+    translation(&mut set, plan, config);
     masquerading(&mut set, config);
     if config.services {
         rejection(&mut set, config);
@@ -41,7 +42,7 @@ fn node_ports(config: &ProxyConfig, lookup: &str) -> Vec<String> {
 }
 
 /// Adds the chains that translate packets for Services to their endpoints.
-fn translation(set: &mut Ruleset, config: &ProxyConfig) {
+fn translation(set: &mut Ruleset, plan: &Plan, config: &ProxyConfig) {
     let (ip, pods) = (config.family().nft(), config.cluster_cidr);
     // From outside to a cluster IP: the response must come back through this node.
     let masquerade = |cidr| format!("{ip} saddr != {pods} {ip} daddr {cidr} jump mark-masquerade");
@@ -72,8 +73,7 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
         if let Some(dns) = config.cluster_dns {
             let early = format!("type nat hook {hook} priority -101; policy accept;");
             let mut queries = vec![format!("{ip} daddr {dns} jump services")];
-            // Another proxy must still be able to send the queries to CoreDNS's pods.
-            if config.services {
+            if !plan.dns_has_other_proxy {
                 queries.push(format!("{ip} daddr {dns} dnat to {dns}"));
             }
             set.hook(&format!("dns-{hook}"), &early, queries);

@@ -39,7 +39,7 @@ impl Table {
         let services = plan.services.iter();
         let services = services.map(|(key, ports)| (owner(key), service_rules(ports, config)));
         let host_ports = (Owner::HostPorts, host_port_rules(&plan.host_ports, config));
-        let base = [(Owner::Base, base_rules(config))].into_iter();
+        let base = [(Owner::Base, base_rules(plan, config))].into_iter();
         let (mut table, mut all) = (Table::default(), Ruleset::default());
         for (owner, rules) in base.chain(services).chain([host_ports]) {
             table.claim(&owner, &rules);

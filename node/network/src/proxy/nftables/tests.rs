@@ -179,7 +179,10 @@ fn cluster_dns_is_proxied_like_any_service_if_it_has_a_selector_or_built_in_dns_
 #[test]
 fn another_proxy_can_translate_the_address_of_the_cluster_dns() {
     for services in [true, false] {
-        let rules = format!("{:?}", base::base_rules(&ProxyConfig { services, ..config() }));
+        let config = ProxyConfig { services, ..config() };
+        let state = state(json!({"clusterIP": "10.43.0.10", "selector": {"k8s-app": "kube-dns"}}), &[]);
+        let plan = Plan::new(&state, None, &config, &Default::default(), &[]);
+        let rules = format!("{:?}", base::base_rules(&plan, &config));
         assert_eq!(rules.contains("dnat to 10.43.0.10"), services);
     }
 }
