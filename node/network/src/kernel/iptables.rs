@@ -209,6 +209,33 @@ impl<'a> Saved<'a> {
         format!("{deletions}-I {chain} {} {rule}\n", preceding + 1)
     }
 
+    /// Returns whether one of these rules of the table `nat` can change a destination, directly or in a chain that it leads to.
+    fn translates(&self, rules: &[&str]) -> bool {
+        rules.iter().any(|rule| {
+            // A quoted comment may contain any word.
+            let words = rule.split('"').step_by(2).flat_map(str::split_whitespace);
+            let target = words.skip_while(|word| !matches!(*word, "-j" | "-g")).nth(1);
+            target.is_some_and(|to| matches!(to, "DNAT" | "REDIRECT") || self.translates(self.rules("nat", to)))
+        })
+    }
+
+    /// Returns whether `jump` is present, and comes before every rule that can change a destination. It need not be the first rule, because
+    /// programs such as Calico keep moving their own jumps to the top.
+    pub(crate) fn is_before_dnat(&self, jump: [&str; 3]) -> bool {
+        let [table, chain, _] = jump;
+        self.positions(jump).first().is_some_and(|position| !self.translates(&self.rules(table, chain)[..*position]))
+    }
+
+    /// Returns the lines for `iptables-restore` after which [`Self::is_before_dnat`] holds.
+    pub(crate) fn move_before_dnat(&self, jump: [&str; 3]) -> String {
+        if self.is_before_dnat(jump) {
+            return String::new();
+        }
+        let [_, chain, rule] = jump;
+        let deletions = format!("-D {chain} {rule}\n").repeat(self.positions(jump).len());
+        format!("{deletions}-I {chain} 1 {rule}\n")
+    }
+
     /// Returns whether a chain consists of the `desired` rules. Only the number of rules and their `-j` targets are compared, because
     /// iptables prints the other parts differently from how they were written.
     pub(crate) fn matches(&self, table: &str, chain: &str, desired: &[String]) -> bool {

@@ -47,8 +47,9 @@ impl Rules {
                 restore(family, &new.since(&Tables::left_behind(&text))).await?;
                 let saved = Saved::parse(&text);
                 let moves = DNAT_JUMPS.map(|jump| saved.move_behind_owner(jump)).concat();
-                restore(family, &format!("*nat\n{moves}COMMIT\n")).await?;
-                for jump in JUMPS.into_iter().chain(DNS_JUMPS) {
+                let dns_moves = DNS_JUMPS.map(|jump| saved.move_before_dnat(jump)).concat();
+                restore(family, &format!("*nat\n{moves}{dns_moves}COMMIT\n")).await?;
+                for jump in JUMPS {
                     ensure(family, jump).await?;
                 }
                 remove_nftables(family).await;
@@ -235,7 +236,7 @@ fn is_whole(text: &str, rules: Option<&Rules>) -> bool {
             has("nat", &tables.nat)
                 && has("filter", &tables.filter)
                 && DNAT_JUMPS.iter().all(|jump| saved.is_behind_owner(*jump))
-                && DNS_JUMPS.iter().all(|jump| saved.has(*jump))
+                && DNS_JUMPS.iter().all(|jump| saved.is_before_dnat(*jump))
         }
         _ => true,
     };

@@ -5,6 +5,8 @@ use sha2::{Digest, Sha256};
 
 use super::undone::{Agent, eventually, start};
 use super::*;
+use crate::kernel::iptables::{Saved, save};
+use crate::proxy::iptables::DNS_JUMPS;
 
 /// The owner's specific rules, each with its table.
 const RULES: [(&str, &str); 6] = [
@@ -230,6 +232,30 @@ fn without_the_service_proxy_other_dnat_rules_get_dns_queries_only_while_kube_dn
             dns.recv_from(&mut [0; 16]).expect("the query arrives");
         }
     }
+}
+
+#[test]
+fn jump_to_the_dns_chain_moves_above_an_inserted_dnat_rule() {
+    if let Some(reason) = missing(&["nft", "ip", "iptables"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let testbed = Testbed::new(ProxyMode::Iptables, false);
+    let dns = testbed.node.run(|| UdpSocket::bind("10.43.0.10:53").expect("a free port"));
+    dns.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+    let is_in_place = || {
+        let text = testbed.node.block_on(|| save(IpFamily::V4)).expect("the rules");
+        Saved::parse(&text).is_before_dnat(DNS_JUMPS[0])
+    };
+    testbed.serve(web(), &[0], Vec::new());
+    testbed.node.sh("iptables -w -t nat -N OTHER && iptables -w -t nat -I PREROUTING -j OTHER");
+    assert!(is_in_place(), "a chain that translates nothing may come first");
+    testbed.node.sh("iptables -w -t nat -A OTHER -p udp --dport 53 -j DNAT --to-destination 10.42.0.3:8080");
+    assert!(!is_in_place());
+    *testbed.kernel.lock() = None;
+    testbed.serve(web(), &[0], Vec::new());
+    assert!(is_in_place());
+    talker(&testbed.pods[0], "10.43.0.10:53").send(b"?").expect("send");
+    dns.recv_from(&mut [0; 16]).expect("the query arrives");
 }
 
 /// `FIREWALL_SEED`, from 0 to 255, selects another run.
