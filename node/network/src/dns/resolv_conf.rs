@@ -58,37 +58,28 @@ impl ResolvConf {
         let file = ResolvConf { path, own, cached };
         // While the process is root: perhaps nobody else may read the file.
         if file.resolvers().is_empty() {
-            file.warn_of_no_resolver();
+            tracing::warn!(
+                path = %file.path.display(),
+                "the resolv.conf names no usable nameserver, so names outside the cluster get SERVFAIL; add one, or set --resolv-conf"
+            );
         }
         file
     }
 
-    fn warn_of_no_resolver(&self) {
-        tracing::warn!(
-            path = %self.path.display(),
-            "the resolv.conf names no usable nameserver, so names outside the cluster get SERVFAIL; add one, or set --resolv-conf"
-        );
-    }
-
-    /// Returns the upstream DNS resolvers that this `resolv.conf` lists, in order.
+    /// Returns the upstream DNS resolvers that this `resolv.conf` lists, in order. While it lists none or cannot be read, as during a
+    /// restart of the host's network, the last ones stay in use.
     pub(super) fn resolvers(&self) -> Vec<Arc<Resolver>> {
         let modified = std::fs::metadata(&self.path).and_then(|metadata| metadata.modified());
         let modified = modified.ok();
         let mut cached = self.cached.lock();
-        // An interface that the file names may come later.
-        if modified.is_none() || cached.0 != modified || cached.1.is_empty() {
-            let text = match std::fs::read_to_string(&self.path) {
-                Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-                    return cached.1.clone();
-                }
-                text => text.unwrap_or_default(),
-            };
+        if modified.is_none() || cached.0 != modified {
+            let text = std::fs::read_to_string(&self.path).unwrap_or_default();
             let addresses = nameservers(&text).filter(|address| !self.own.contains(&address.ip()));
             let resolvers: Vec<_> = addresses.map(Resolver::new).take(MAX_RESOLVERS).collect();
-            if resolvers.is_empty() && !cached.1.is_empty() {
-                self.warn_of_no_resolver();
+            // Otherwise the next query reads the file again, because an interface that it names may come later.
+            if !resolvers.is_empty() {
+                *cached = (modified, resolvers);
             }
-            *cached = (modified, resolvers);
         }
         cached.1.clone()
     }
@@ -117,7 +108,26 @@ mod tests {
             read.resolvers().iter().map(|r| r.address).collect::<Vec<_>>(),
             ["192.0.2.53:53".parse().expect("address")]
         );
-        std::fs::remove_file(&file).expect("remove");
-        assert!(read.resolvers().is_empty());
+    }
+
+    #[test]
+    fn last_resolvers_stay_in_use_while_the_file_lists_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("resolv.conf");
+        let read = ResolvConf::new(file.clone(), Vec::new());
+        let addresses = || read.resolvers().iter().map(|r| r.address.to_string()).collect::<Vec<_>>();
+        assert!(addresses().is_empty());
+        for (second, text, expected) in [
+            (1, "nameserver 192.0.2.1", "192.0.2.1:53"),
+            (2, "search .", "192.0.2.1:53"),
+            (3, "nameserver 192.0.2.2", "192.0.2.2:53"),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            let modified = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second);
+            std::fs::File::open(&file).unwrap().set_modified(modified).unwrap();
+            assert_eq!(addresses(), [expected]);
+        }
+        std::fs::remove_file(&file).unwrap();
+        assert_eq!(addresses(), ["192.0.2.2:53"]);
     }
 }
