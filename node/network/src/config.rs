@@ -134,6 +134,8 @@ pub struct Config {
     pub node_port_addresses: Vec<NodePortAddresses>,
     /// The port of the proxy's `/healthz` and `/livez`; 0 for none.
     pub proxy_healthz_port: u16,
+    /// The port of the API on loopback; 0 for none.
+    pub lb_server_port: u16,
     /// Where the proxy serves `/metrics` and `/proxyMode`.
     pub proxy_metrics_address: Option<SocketAddr>,
 }

@@ -70,6 +70,8 @@ pub struct ProxyConfig {
     /// The address of the cluster DNS, if each node serves DNS itself. The proxy writes no rule for this address while the DNS Service has
     /// no selector.
     pub cluster_dns: Option<IpAddr>,
+    /// The port of the API on loopback; 0 for none.
+    pub lb_server_port: u16,
 }
 
 impl ProxyConfig {
@@ -90,6 +92,7 @@ impl ProxyConfig {
                 service_cidrs: if services { family.cidrs(&config.service_cidrs) } else { Vec::new() },
                 node_port_cidrs: family.cidrs(&config.node_port_cidrs()),
                 cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
+                lb_server_port: config.lb_server_port,
             }
         };
         config.cluster_cidrs.iter().map(of).collect()
@@ -124,6 +127,7 @@ impl ProxyConfig {
             service_cidrs: vec![services.parse().expect("a CIDR")],
             node_port_cidrs: Vec::new(),
             cluster_dns: dns.parse().ok(),
+            lb_server_port: 6444,
         }
     }
 }

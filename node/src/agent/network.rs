@@ -71,6 +71,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
             proxy_mode: config.proxy_mode,
             node_port_addresses: config.node_port_addresses.clone(),
             proxy_healthz_port: config.proxy_healthz_port,
+            lb_server_port: config.lb_server_port,
         },
         client: agent.client.clone(),
         health: config.health.clone(),

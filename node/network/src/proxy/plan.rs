@@ -18,9 +18,9 @@ use crate::family::IpFamily;
 use crate::services::{Key, ServiceInfo, ServicePort, ServiceState, compact};
 
 /// Returns whether a LoadBalancer Service may use this port at 127.0.0.1. Port 53 and the ports from 10000 up are excluded, because the
-/// host's resolver, the agent and the container runtime listen on such ports.
-fn is_free_at_localhost(port: u16) -> bool {
-    port < 10_000 && port != 53
+/// host's resolver, the agent and the container runtime listen on such ports. So is the port of the API on loopback.
+fn is_free_at_localhost(port: u16, config: &ProxyConfig) -> bool {
+    config.family() == IpFamily::V4 && port < 10_000 && port != 53 && port != config.lb_server_port
 }
 
 /// The state of this node that the service proxy's rules depend on, besides Services and host ports. When it changes, the rules of all
@@ -98,7 +98,12 @@ impl Plan {
             let mut variants = BTreeMap::from([(Frontends::default(), service.clone())]);
             let ports = service.ports.iter().map(|port| PlannedPort {
                 service: variants
-                    .entry(Frontends::of(&service, port, own.at_localhost && family == IpFamily::V4, conflict))
+                    .entry(Frontends::of(
+                        &service,
+                        port,
+                        own.at_localhost && is_free_at_localhost(port.port, config),
+                        conflict,
+                    ))
                     .or_insert_with_key(|frontends| frontends.apply(&service, conflict))
                     .clone(),
                 port: port.clone(),
@@ -193,7 +198,7 @@ impl Frontends {
         let key = (port.protocol, port.port);
         Self {
             without_balancer: service.granted_ports.as_ref().is_some_and(|granted| !granted.contains(&key)),
-            with_localhost: at_localhost && service.at_node_addresses && is_free_at_localhost(port.port),
+            with_localhost: at_localhost && service.at_node_addresses,
             is_in_conflict: conflict.is_some_and(|conflict| conflict.ports.contains(&key)),
         }
     }

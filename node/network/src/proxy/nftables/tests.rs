@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::kernel::ruleset::difference;
 use crate::proxy::ProxyMode;
-use crate::proxy::plan::Plan;
+use crate::proxy::plan::{NodeState, Plan};
 use crate::services::{ServiceState, SliceInfo};
 
 pub(crate) fn config() -> ProxyConfig {
@@ -148,6 +148,20 @@ fn nftables_rules_forward_a_host_port_to_its_pod_with_and_without_a_host_ip() {
             add element T service-ips { 127.0.0.1 . tcp . 8080 : goto host-tcp/8080-10.42.0.9/80-0669f50396 }
         "#]],
     );
+}
+
+#[test]
+fn load_balancer_at_all_addresses_leaves_the_nodes_own_loopback_ports_alone() {
+    let own = NodeState { at_localhost: true, ..NodeState::default() };
+    for (port, is_served) in [(80, true), (53, false), (6444, false), (10_248, false)] {
+        let mut state =
+            state(json!({"type": "LoadBalancer", "clusterIP": "10.43.0.5", "ports": [{"port": port}]}), &[]);
+        let service = state.service("ns", "web").expect("there").as_ref().clone();
+        state.apply_service(ServiceInfo { at_node_addresses: true, granted_ports: None, ..service });
+        let plan = Plan::new(&state, None, &config(), &own, &[]);
+        let mut addresses = plan.services.values().flatten().flat_map(|planned| &planned.service.load_balancer_ips);
+        assert_eq!(addresses.any(IpAddr::is_loopback), is_served, "{port}");
+    }
 }
 
 #[test]
