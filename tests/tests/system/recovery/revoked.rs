@@ -155,8 +155,8 @@ fn second_restore_is_refused_if_it_would_keep_a_replaced_ca_and_its_advice_works
     on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
     start(&mut master)?;
     master.kill()?;
-    let refusal = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
-    contains(&refusal, "nothing was restored: the snapshot has other CAs")?;
+    let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
+    contains(&rejection, "nothing was restored: the snapshot has other CAs")?;
 
     fs::rename(&server, &aside)?;
     on(&master, &["cluster", "restore", &later, "--token", fs::read_to_string(aside.join("token"))?.trim()])?;
