@@ -8,7 +8,8 @@ use super::{
 /// Returns the newer CA and the newer service-account key of the `stored` files and a master's `own`.
 ///
 /// The files decide, together with `is_retired`, which says whether the master has seen a private key removed. If they decide for only one
-/// of the two credentials, the other follows it. `is_own_later` counts only if they decide for neither.
+/// of the two credentials, the other follows it. `is_own_later` counts only if they decide for neither, or for a rotation that only
+/// the master has begun.
 pub fn newest(
     stored: &RotatedFiles,
     own: &RotatedFiles,
@@ -21,7 +22,9 @@ pub fn newest(
     let otherwise = proofs[0].or(proofs[1]).unwrap_or(is_own_later);
     let mut files = RotatedFiles::new();
     for ((stored, own), proof) in versions.into_iter().zip(proofs) {
-        let keeps_own = !own.keys()[0].is_empty() && proof.unwrap_or(otherwise);
+        // This is no proof, because Xebec 0.5 leaves no trace of a service-account key whose rotation was reverted and finished.
+        let has_begun_later = is_own_later && own.rotates_away_from(&stored);
+        let keeps_own = !own.keys()[0].is_empty() && proof.unwrap_or(otherwise || has_begun_later);
         files.extend(if keeps_own { own.files } else { stored.files });
     }
     files
@@ -37,8 +40,7 @@ fn is_own_newer(stored: &Version, own: &Version, is_retired: &dyn Fn(&str) -> bo
     if own.has_retired(stored) || (has_retired_key(stored) && !has_retired_key(own)) {
         return Some(true);
     }
-    let has_missed_begin = own.trusted().len() == 1 && stored.keys()[1] == own.keys()[0];
-    (has_missed_begin && !own.keys()[0].is_empty()).then_some(false)
+    stored.rotates_away_from(own).then_some(false)
 }
 
 /// The files of one credential.
@@ -75,6 +77,12 @@ impl Version {
                 self.keys().into_iter().filter(|key| !key.is_empty()).map(retirement).collect()
             }
         }
+    }
+
+    /// Returns whether this version has begun to replace the only CA or key that `other` trusts.
+    fn rotates_away_from(&self, other: &Self) -> bool {
+        let replaced = self.keys()[1];
+        !replaced.is_empty() && replaced == other.keys()[0] && other.trusted().len() == 1
     }
 
     /// Returns whether this version has retired a CA or key that `other` trusts.

@@ -165,6 +165,16 @@ fn rotation_in_progress_is_neither_undone_nor_replaced_by_a_lost_key() {
 }
 
 #[test]
+fn masters_rotation_in_progress_survives_a_snapshot_that_has_rotated_the_other_credential() {
+    let first = first_files();
+    let stored = after_steps(&first, Rotated::ServiceAccountKey, &[RotationStep::Begin, RotationStep::Finish]);
+    let own = after_steps(&first, Rotated::Ca, &[RotationStep::Begin]);
+    let kept = newest(&stored, &own, true, &|_| false);
+    assert_eq!((&kept[CA], &kept[TOKEN_KEY]), (&own[CA], &stored[TOKEN_KEY]));
+    assert_eq!(newest(&kept, &own, true, &|_| false), kept, "a master would write for ever");
+}
+
+#[test]
 fn reissuing_replaces_leaf_certificates_and_keeps_the_cas() {
     let directory = tempfile::tempdir().expect("directory");
     let pki = pki(directory.path());
