@@ -266,7 +266,7 @@ impl Restore {
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
             if is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
-                self.refuse_other_cas()?;
+                self.refuse_other_cas(current)?;
             } else {
                 let keys = self.surviving_keys(current)?;
                 puts.push((Bytes::from_static(stored_keys::KEY), stored_keys::encrypted(&self.server, &keys)?));
@@ -288,9 +288,9 @@ impl Restore {
 
     /// Fails if this master has CAs from an earlier restore that the snapshot has replaced. Keeping them would accept revoked certificates,
     /// and without them the masters of that restore could not be told to stop.
-    fn refuse_other_cas(&self) -> Result<()> {
+    fn refuse_other_cas(&self, current: &StoppedMember) -> Result<()> {
         ensure!(
-            !Bundle::read(&self.server)?.differs_in_internal_ca(&self.bundle),
+            !self.stored_keys(current).is_ok_and(|held| held.differs_in_internal_ca(&self.bundle)),
             "nothing was restored: the snapshot has other CAs for the store or the front proxy than this master has from its last \
              restore. Stop all masters, move {} away, and restore again with --token and the content of its file `token`",
             self.server.display()
@@ -298,13 +298,16 @@ impl Restore {
         Ok(())
     }
 
+    fn stored_keys(&self, current: &StoppedMember) -> Result<Bundle> {
+        stored_keys::bundle_of(current, &Token::Generated(server_token::read_or_create(&self.server)?))
+    }
+
     /// Returns this master's keys, with the newest CA and service-account key among its files, its `current` store and the snapshot.
     fn surviving_keys(&self, current: &StoppedMember) -> Result<Bundle> {
         let own = Bundle::read(&self.server)?;
         // Either the files or the store may be damaged.
         let mut files = own.rotated().unwrap_or_default();
-        let token = Token::Generated(server_token::read_or_create(&self.server)?);
-        if let Ok(held) = stored_keys::bundle_of(current, &token) {
+        if let Ok(held) = self.stored_keys(current) {
             files = held.newest(&files, true, &self.server)?;
         }
         Ok(own.with_rotated(&self.bundle.newest(&files, true, &self.server)?))
