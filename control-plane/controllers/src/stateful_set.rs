@@ -253,12 +253,13 @@ impl StatefulSetController {
 
     /// Applies `whenDeleted: Retain` to all claims of the set. The plan does not reach those whose pod is missing or must wait.
     async fn retain_claims(&self, set: &StatefulSet) -> Outcome {
+        let mut outcome = Ok(());
         for claim in self.claims.by_owner(set.uid()) {
             if let Some(changed) = claims::retained(set, &claim) {
-                self.context.client.replace(&changed, "").await?;
+                outcome = outcome.and(self.context.client.replace(&changed, "").await.map(drop));
             }
         }
-        Ok(())
+        Ok(outcome?)
     }
 
     async fn fix_claims(&self, set: &StatefulSet, pod: &Pod, condemned: bool) -> Outcome {
