@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use api_client::{Backend, Client, Pacer, User};
 use api_server::{
-    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts, ServiceRanges, Settings,
-    SharedServiceRanges, StartError, Store, TASK_FIX,
+    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, POST_START_CHECK, SecurityConfig, SecurityParts, ServiceRanges,
+    Settings, SharedServiceRanges, StartError, Store, TASK_FIX,
 };
 use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
@@ -153,6 +153,8 @@ impl ControlPlane {
         extensions.push(policies.clone());
         let ranges = SharedServiceRanges::new(service_ranges(&config).into());
         let tls = config.directory.join("tls");
+        let post_start = config.health.check(POST_START_CHECK, "wait; if it lasts, follow the check `etcd`");
+        post_start.pending("the default roles and the admin kubeconfig are not written yet");
         let api = start_api(&config, ranges.clone(), &pki, store, extensions).await?;
         let listen = api.address().unwrap_or(config.listen);
         let url_of = |address| format!("https://{}", SocketAddr::new(address, listen.port()));
@@ -168,10 +170,11 @@ impl ControlPlane {
         ensure_default_roles(&api).await?;
         let reloads = pki.reloads();
         let is_published = objects.attempt_at_start().await;
+        let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.own_address), &url)?;
+        post_start.pass();
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
             api.serve_on(listener.clone(), pki.server_tls_config(config.min_tls)?);
         }
-        let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.own_address), &url)?;
         let options = watch::Sender::new(options(&config, &pki, &tls)?);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
         let leader = Leader {

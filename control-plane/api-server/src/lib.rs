@@ -59,7 +59,7 @@ pub use storage::encryption::{
 };
 pub use storage::errors::from_store;
 pub use storage::memory::MemoryStore;
-pub use storage::readiness::quorum_check;
+pub use storage::readiness::{POST_START_CHECK, quorum_check};
 pub use storage::store::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
     WatchBatch,

@@ -12,6 +12,8 @@ use crate::storage::store::{Revision, Store, StoreError};
 
 pub(crate) const ETCD: &str = "etcd";
 pub(crate) const INFORMER_SYNC: &str = "informer-sync";
+/// The health check with which the server's owner keeps `/readyz` failing until it has finished its own start.
+pub const POST_START_CHECK: &str = "post-start";
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The timeout of the quorum probe. It is long enough for two consecutive leader elections, each of which takes at most 2 s.

@@ -46,6 +46,15 @@ fn ip(host: &Host, arguments: &str) -> Result<()> {
 }
 
 #[test]
+fn token_can_be_created_as_soon_as_a_new_master_passes_readyz() -> Result<()> {
+    let network = Network::new()?;
+    let master = Machine::start(network.host(11)?, "server", "first", &["--disable-agent".to_owned()])?;
+    eventually("it is ready", WAIT_TIMEOUT, || contains(&curl(&master.host, "/readyz")?, "ok 200"))?;
+    token(&master.kubeconfig(), &["create"])?;
+    contains(&curl(&master.host, "/readyz?verbose")?, "[+]post-start ok")
+}
+
+#[test]
 fn master_without_a_quorum_reports_that_in_readyz_componentstatuses_and_xebec_status() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];

@@ -13,7 +13,7 @@ use http::{Method, StatusCode};
 
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
-use crate::storage::readiness::{ETCD, INFORMER_SYNC};
+use crate::storage::readiness::{ETCD, INFORMER_SYNC, POST_START_CHECK};
 
 /// The health checks that pass whenever the server responds at all. They are the only checks in `/livez`, because restarting the process
 /// would fix no other failure. The process restarts its own failed tasks, and a restart brings back neither a quorum nor disk space.
@@ -21,7 +21,8 @@ const ALWAYS: [&str; 2] = ["ping", "log"];
 const SHUTDOWN: &str = "shutdown";
 /// The health checks whose failure makes this master not ready, because another master would serve clients better. Other failures are only
 /// displayed. They are shared by all masters or do not affect requests, and must not make a load balancer drop every master.
-const NOT_READY_ON: [&str; 6] = [ETCD, INFORMER_SYNC, "disk", "watch-cache", "custom-resources", SHUTDOWN];
+const NOT_READY_ON: [&str; 7] =
+    [ETCD, INFORMER_SYNC, POST_START_CHECK, "disk", "watch-cache", "custom-resources", SHUTDOWN];
 
 type Checks = Vec<(&'static str, Vec<Problem>)>;
 
@@ -133,6 +134,7 @@ mod tests {
             ("readyz", "node-agent", true, true, "[!]node-agent warning: it broke. Fix: repair it\n"),
             ("readyz", "node-agent", false, true, "[!]node-agent warning: reason withheld\n"),
             ("readyz", "watch-cache", true, true, "[+]watch-cache excluded: ok\n"),
+            ("readyz", "post-start", false, false, "[-]post-start failed: reason withheld\n"),
             ("readyz", "shutdown", false, false, "[-]shutdown failed: reason withheld\n"),
             ("healthz", "shutdown", true, true, ""),
             ("healthz", "etcd", false, false, "[-]etcd failed: reason withheld\n"),
