@@ -66,6 +66,11 @@ fn folders_with_own_mounts(agent: &Path) -> Vec<PathBuf> {
     all.filter_map(|folder| folder.canonicalize().ok()).collect()
 }
 
+/// Returns whether the containerd of the agent in `data_dir`, or one of its pods, still runs.
+pub fn has_running_runtime(data_dir: &Path) -> bool {
+    processes::exist(&data_dir.join("agent/containerd"))
+}
+
 /// Stops everything that the agent left running, so that the node is in the same state as after a reboot. `data_dir` is the directory that
 /// contains the folder `agent`. All data is kept.
 ///

@@ -48,7 +48,7 @@ pub use enroll::{
     CertificateError, CertificateSummary, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
     TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
 };
-pub use halt::{halt, wipe};
+pub use halt::{halt, has_running_runtime, wipe};
 pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};
 pub use node_io::find_program;
 pub use node_key::NodeKey;

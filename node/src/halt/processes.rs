@@ -53,6 +53,11 @@ fn family(all: &[ProcessInfo]) -> Vec<i32> {
     found
 }
 
+/// Returns whether the containerd in `folder`, or one of its shims, runs.
+pub(super) fn exist(folder: &Path) -> bool {
+    list_processes(folder).iter().any(|seen| seen.is_runtime)
+}
+
 /// Kills all processes that belong to the containerd in `folder`, and waits for them to exit.
 pub(super) async fn end(folder: &Path) -> io::Result<()> {
     // Stopped first: a child that is started after the last look would lose its parent, and not be found again.

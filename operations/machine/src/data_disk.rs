@@ -31,6 +31,8 @@ pub enum Missing {
     Data { data_dir: PathBuf, file: PathBuf, record: PathBuf },
     #[error("this master's cluster is in {}, but its data directory is now {}, which has none", former.display(), data_dir.display())]
     Elsewhere { data_dir: PathBuf, former: PathBuf, record: PathBuf },
+    #[error("containers still run from the former data directory {}, so every pod would run twice", former.display())]
+    Halt { former: PathBuf },
 }
 
 impl Missing {
@@ -42,8 +44,9 @@ impl Missing {
                  (docs/disaster-recovery.md); or remove {} to start without it",
                 record.display()
             ),
+            Self::Halt { former } => format!("stop the service, and run `xebec halt --data-dir {}`", former.display()),
             Self::Elsewhere { former, record, .. } => format!(
-                "set --data-dir {}, or stop the service and move the data; to create a new cluster instead, remove {}",
+                "set --data-dir {}, or move the data as docs/install.md describes; to create a new cluster instead, remove {}",
                 former.display(),
                 record.display()
             ),
@@ -87,6 +90,14 @@ impl DataDisk {
         let Some(record) = self.record.clone() else {
             return Ok(());
         };
+        let former = recorded_directory(&record).filter(|former| *former != self.data_dir);
+        // Through a link or a bind mount, both paths lead to the same runtime.
+        if let Some(former) = &former
+            && node::has_running_runtime(former)
+            && !node::has_running_runtime(&self.data_dir)
+        {
+            return Err(Missing::Halt { former: former.clone() });
+        }
         if self.has_data() {
             return Ok(());
         }
@@ -94,7 +105,7 @@ impl DataDisk {
         if self.is_recorded(&record) {
             return Err(Missing::Data { data_dir, file: self.file.clone(), record });
         }
-        match recorded_cluster(&record) {
+        match former.filter(|former| former.join(MASTER_STORE).exists()) {
             Some(former) => Err(Missing::Elsewhere { data_dir, former, record }),
             None => Ok(()),
         }
@@ -138,11 +149,10 @@ impl DataDisk {
     }
 }
 
-/// Returns the data directory that the file `record` names, if that directory has a master's datastore.
-fn recorded_cluster(record: &Path) -> Option<PathBuf> {
+/// Returns the data directory that the file `record` names.
+fn recorded_directory(record: &Path) -> Option<PathBuf> {
     let line = std::fs::read(record).ok()?;
-    let data_dir = PathBuf::from(OsStr::from_bytes(line.strip_suffix(b"\n")?));
-    data_dir.join(MASTER_STORE).exists().then_some(data_dir)
+    Some(PathBuf::from(OsStr::from_bytes(line.strip_suffix(b"\n")?)))
 }
 
 /// Fails if the path, or a directory above it, is a link to nothing.
@@ -154,7 +164,10 @@ pub fn check_links(path: &Path) -> Result<(), Missing> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
     use std::os::unix::fs::symlink;
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -190,6 +203,29 @@ mod tests {
         assert!(matches!(disk("new").check(), Err(Missing::Elsewhere { .. })));
 
         std::fs::rename(root.path().join("old"), root.path().join("new")).unwrap();
+        disk("new").check().unwrap();
+    }
+
+    #[test]
+    fn node_uses_no_other_directory_while_containers_run_from_its_former_one() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = |data_dir: &str| DataDisk {
+            record: Some(root.path().join("record")),
+            ..DataDisk::new(Service::AGENT, None, &root.path().join(data_dir))
+        };
+        let config = root.path().join("old/agent/containerd/config.toml");
+        atomic_file::write_private(&config, "").unwrap();
+        symlink("old", root.path().join("link")).unwrap();
+        disk("old").record();
+        let mut command = Command::new("bash");
+        command.arg0("containerd").args(["-c", "echo; read"]).arg(config);
+        let mut runtime = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        runtime.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let [new, linked] = ["new", "link"].map(|data_dir| disk(data_dir).check());
+        // This closes its input, which ends it.
+        runtime.wait().unwrap();
+        assert!(matches!(new, Err(Missing::Halt { .. })), "{new:?}");
+        linked.unwrap();
         disk("new").check().unwrap();
     }
 
