@@ -5,6 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use masters::data_dir;
 
+use crate::foreign::is_foreign;
+
 pub async fn run(data_dir: &Path, purge: bool) -> Result<()> {
     ensure!(machine::is_root(), "stopping containers needs root: use sudo");
     if purge && data_dir.exists() {
@@ -22,12 +24,24 @@ pub(crate) async fn without_asking(data_dir: &Path, purge: bool) -> Result<()> {
     // It holds each process by a file.
     machine::process::raise_file_limit();
     let _seized = data_dir::seize(data_dir)?;
-    node::halt(data_dir).await.context("cannot halt the node")?;
-    if purge {
-        node::wipe(data_dir)
-            .and_then(|()| node::remove_tree(&data_dir.join("server")))
-            .and_then(|()| node::remove_tree(&data_dir.join("witness")))
-            .with_context(|| format!("cannot delete the data in {}", data_dir.display()))?;
+    let is_own = |part: &str| {
+        let is_kept = is_foreign(data_dir, part);
+        if is_kept {
+            eprintln!("warning: {} is kept, because nothing shows that it is Xebec's", data_dir.join(part).display());
+        }
+        !is_kept
+    };
+    let not_deleted = || format!("cannot delete the data in {}", data_dir.display());
+    if is_own("agent") {
+        node::halt(data_dir).await.context("cannot halt the node")?;
+        if purge {
+            node::wipe(data_dir).with_context(not_deleted)?;
+        }
+    }
+    for part in ["server", "witness"] {
+        if purge && is_own(part) {
+            node::remove_tree(&data_dir.join(part)).with_context(not_deleted)?;
+        }
     }
     Ok(())
 }

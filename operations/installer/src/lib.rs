@@ -5,6 +5,7 @@
 //! `xebec` binary converts its command-line flags into their options.
 
 pub mod check;
+mod foreign;
 pub mod halt;
 pub mod install;
 pub mod k3s_files;

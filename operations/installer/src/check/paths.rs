@@ -10,6 +10,7 @@ use nix::unistd::{AccessFlags, access};
 use node::PreflightFailure;
 
 use super::Options;
+use crate::foreign::is_foreign;
 
 const POD_LOGS: &str = "/var/log/pods";
 
@@ -22,6 +23,16 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     let own = role.data_dir.join(role.service.role);
     let unusable = failure("--data-dir", &own, folder).or_else(|| contents(options, is_root));
     let mut found = Vec::from_iter(unusable);
+    let mut parts = [role.service.role].into_iter().chain(role.node.as_ref().map(|_| "agent"));
+    if found.is_empty()
+        && let Some(part) = parts.find(|part| is_foreign(&role.data_dir, part))
+    {
+        let what = format!(
+            "{} has files that are not Xebec's, which a purge would delete",
+            role.data_dir.join(part).display()
+        );
+        found.push(PreflightFailure::fatal(what, "give Xebec a --data-dir of its own, or move those files"));
+    }
     let audit_log = options.audit_log.as_deref();
     if let Some(path) = audit_log.filter(|path| !matches!(path.to_str(), Some("" | "-"))) {
         found.extend(failure("--audit-log-path", path, appended));
