@@ -9,7 +9,9 @@ use crate::foreign::is_foreign;
 
 pub async fn run(data_dir: &Path, purge: bool) -> Result<()> {
     ensure!(machine::is_root(), "stopping containers needs root: use sudo");
-    if purge && data_dir.exists() {
+    if !data_dir.exists() {
+        eprintln!("warning: {} does not exist, so nothing is stopped; name the --data-dir", data_dir.display());
+    } else if purge {
         // A purge that cannot happen asks no question.
         drop(data_dir::seize(data_dir)?);
         crate::purge::confirm(data_dir, masters::has_recorded_peers(&data_dir.join("server")))?;

@@ -10,6 +10,7 @@ use admin::member::Members;
 use admin::{kubeconfig, member, poll};
 use anyhow::{Context, Result, ensure};
 use file_util::atomic_file;
+use machine::data_disk::DataDisk;
 use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
 
 use crate::{halt, purge};
@@ -32,6 +33,9 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     let (name, config) = (service.name(), service.config_file());
     let data_dir = service.data_dir()?;
     let init = service.init();
+    if purge && let Err(missing) = DataDisk::new(service, Some(&config), &data_dir).check() {
+        eprintln!("warning: {missing}. Data in another directory, or on a disk that is not mounted, is not deleted.");
+    }
     if purge && service == Service::SERVER && init.pid().is_some() {
         let unchanged = || {
             let stop = init.command("stop");

@@ -62,6 +62,15 @@ fn folders_of_other_programs_in_the_data_directory_are_neither_used_nor_purged()
 }
 
 #[test]
+fn halt_and_purge_warn_if_they_do_not_find_the_data() -> Result<()> {
+    let network = Network::new()?;
+    let machine = boot(&network, 1)?;
+    machine.run(&format!("{INSTALL} --no-start --data-dir /srv/xebec; echo /srv/xebec >/etc/xebec/server.data-dir"))?;
+    contains(&machine.run("xebec halt 2>&1")?, "nothing is stopped")?;
+    contains(&machine.run("xebec uninstall --purge 2>&1")?, "is not deleted")
+}
+
+#[test]
 fn only_the_first_installation_reads_the_files_for_k3s_and_status_shows_why_the_service_exits() -> Result<()> {
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
