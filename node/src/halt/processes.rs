@@ -30,8 +30,13 @@ fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
         let program = words.next()?.file_name().unwrap_or_default().to_string_lossy();
         // Seen from the process's own root: in a container the same path is another folder.
         let is_here = |word: &Path| {
+            let root = path.join("root");
             let named = word.parent().and_then(|named| named.strip_prefix("/").ok());
-            named.is_some_and(|named| same_file(&path.join("root").join(named), folder))
+            named.map(|named| root.join(named)).is_some_and(|seen| {
+                // Only its former path still identifies a folder that was moved away.
+                let was_moved = word.parent() == Some(folder) && !seen.exists() && same_file(&root, Path::new("/"));
+                was_moved || same_file(&seen, folder)
+            })
         };
         // Not an operator's snapshotter, such as `containerd-stargz-grpc`, which may name the socket too.
         let is_containerd = program == "containerd" || program.starts_with("containerd-shim");

@@ -44,7 +44,10 @@ impl Missing {
                  (docs/disaster-recovery.md); or remove {} to start without it",
                 record.display()
             ),
-            Self::Halt { former } => format!("stop the service, and run `xebec halt --data-dir {}`", former.display()),
+            Self::Halt { former } => format!(
+                "stop the service, move the data back if you have moved it, and run `xebec halt --data-dir {}`",
+                former.display()
+            ),
             Self::Elsewhere { former, record, .. } => format!(
                 "set --data-dir {}, or move the data as docs/install.md describes; to create a new cluster instead, remove {}",
                 former.display(),
@@ -222,9 +225,12 @@ mod tests {
         let mut runtime = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         runtime.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let [new, linked] = ["new", "link"].map(|data_dir| disk(data_dir).check());
+        std::fs::rename(root.path().join("old"), root.path().join("moved")).unwrap();
+        let moved = disk("moved").check();
         // This closes its input, which ends it.
         runtime.wait().unwrap();
         assert!(matches!(new, Err(Missing::Halt { .. })), "{new:?}");
+        assert!(matches!(moved, Err(Missing::Halt { .. })), "{moved:?}");
         linked.unwrap();
         disk("new").check().unwrap();
     }
