@@ -28,10 +28,10 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
         && let Some(part) = parts.find(|part| is_foreign(&role.data_dir, part))
     {
         let what = format!(
-            "{} has files that are not Xebec's, which a purge would delete",
+            "{} has files that are not Xebec's, which a purge deletes once Xebec has used that folder",
             role.data_dir.join(part).display()
         );
-        found.push(PreflightFailure::fatal(what, "give Xebec a --data-dir of its own, or move those files"));
+        found.push(PreflightFailure::warning(what, "give Xebec a --data-dir of its own, or move those files"));
     }
     let audit_log = options.audit_log.as_deref();
     if let Some(path) = audit_log.filter(|path| !matches!(path.to_str(), Some("" | "-"))) {

@@ -53,11 +53,12 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
 }
 
 #[test]
-fn folders_of_other_programs_in_the_data_directory_are_neither_used_nor_purged() -> Result<()> {
+fn folders_of_other_programs_in_the_data_directory_are_reported_and_not_purged() -> Result<()> {
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
     machine.run("cd /srv; mkdir server agent; touch server/main.py agent/main.py")?;
-    contains(&machine.fail(&format!("{INSTALL} --data-dir /srv"))?, "/srv/server has files that are not Xebec's")?;
+    let printed = machine.run(&format!("{INSTALL} --no-start --data-dir /srv 2>&1"))?;
+    contains(&printed, "/srv/server has files that are not Xebec's")?;
     machine.run("xebec halt --purge --data-dir /srv; ls /srv/server/main.py /srv/agent/main.py").map(drop)
 }
 
