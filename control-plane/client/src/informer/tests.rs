@@ -46,7 +46,7 @@ async fn informer_of_a_namespace_watches_and_keeps_only_that_namespace() {
     let informers = Informers::new(Arc::new(ByNamespace));
     let pods = informers.in_namespace::<Pod>("ns");
     informers.wait_synced().await;
-    assert_eq!((pods.list().len(), pods.list_namespace("ns").len()), (1, 1));
+    assert_eq!((pods.list_namespace("ns").len(), pods.list_namespace("other").len()), (1, 0));
 }
 
 struct Name(String);
