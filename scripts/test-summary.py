@@ -95,6 +95,8 @@ def print_outcomes(tests: list[Test], skips: list[str]) -> None:
 
 def main() -> None:
     skipped, *reports = map(Path, sys.argv[1:])
+    if not all(report.exists() for report in reports):
+        sys.exit("error: nextest wrote no report; its own error is above")
     tests = [test for report in reports for test in read_report(report)]
     if not tests:
         sys.exit("error: no test ran")
