@@ -4,6 +4,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use jiff::Timestamp;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use tests::{Kubectl, Network, binary, run};
 
@@ -60,6 +62,43 @@ fn journal_and_undo_outlast_a_killed_leader_and_a_restore_to_a_moment() -> Resul
         run(restore.arg(copy.data_dir().join("server/store")), "")?.ok()?;
         let kubectl = start(&mut copy)?;
         ensure!(objects(&kubectl)? == state && journal(&kubectl)? == entries, "the restore to {time} differs");
+    }
+    Ok(())
+}
+
+#[test]
+fn long_form_of_journal_and_undo_outlast_leaders_killed_at_random() -> Result<()> {
+    let network = Network::new()?;
+    let folder = tempfile::tempdir()?;
+    let (mut masters, _) = three_masters(&network, &[&format!("--continuous-backup-dir={}", folder.path().display())])?;
+    let kubectl = masters[0].kubectl()?;
+    kubectl.run("create namespace shop")?;
+    kubectl.run("-n shop create configmap settings")?;
+    kubectl.run("-n shop label namespace/shop configmap/settings value=1")?;
+    let before = objects(&kubectl)?;
+    let mut random = StdRng::seed_from_u64(1);
+    for step in 0..20 {
+        let earlier = journal(&kubectl)?;
+        let leader = await_backup(&masters[0])?;
+        let chosen = masters[random.random_range(0..3)].kubectl()?;
+        let (state, actions): (&str, &[&str]) = if step % 2 == 0 {
+            chosen.run("delete namespace shop --wait=false")?;
+            ("", &["delete", "delete", "finalize"])
+        } else {
+            xebec(&chosen, "undo namespace/shop --yes")?;
+            (&before, &["create", "create"])
+        };
+        if random.random_bool(0.5) {
+            masters[leader].kill()?;
+            start(&mut masters[leader])?;
+        }
+        until("the step has taken effect", || {
+            ensure!(objects(&kubectl)? == state);
+            Ok(())
+        })?;
+        let all = journal(&kubectl)?;
+        let added = all.iter().skip(earlier.len()).map(|change| &change["action"]);
+        ensure!(all.starts_with(&earlier) && added.eq(actions), "step {step}: {all:#?}");
     }
     Ok(())
 }
