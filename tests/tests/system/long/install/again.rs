@@ -57,7 +57,7 @@ fn folders_of_other_programs_in_the_data_directory_are_reported_and_not_purged()
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
     machine.run("cd /srv; mkdir server agent; touch server/main.py agent/main.py")?;
-    let printed = machine.run(&format!("{INSTALL} --no-start --data-dir /srv 2>&1"))?;
+    let printed = machine.run("xebec check server --disable-agent --data-dir /srv")?;
     contains(&printed, "/srv/server has files that are not Xebec's")?;
     machine.run("xebec halt --purge --data-dir /srv; ls /srv/server/main.py /srv/agent/main.py").map(drop)
 }
