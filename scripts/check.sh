@@ -16,5 +16,23 @@ set_test_limits
 options=(--config .config/check.toml --package workspace-hack --package "$crate")
 # Some crates have no tests, but a filter that matches none is a mistake.
 if [ $# = 0 ]; then no_tests=warn; else no_tests=fail; fi
-cargo nextest run --cargo-profile quick "${options[@]}" --tests --no-tests="$no_tests" "$@"
-cargo clippy --profile quick "${options[@]}" --all-targets -- -D warnings
+XEBEC_SKIPPED=$(mktemp)
+export XEBEC_SKIPPED
+trap 'rm "$XEBEC_SKIPPED"' EXIT
+rm -f target/nextest/*/junit.xml
+status=0
+cargo nextest run --cargo-profile quick "${options[@]}" --tests --no-tests="$no_tests" "$@" || status=$?
+if grep -qs '<testcase' target/nextest/*/junit.xml; then
+    reports=${CARGO_TARGET_DIR:-target}/test-reports/$(date --utc +%Y%m%dT%H%M%SZ)
+    mkdir -p "$reports"
+    mv target/nextest/*/junit.xml "$reports/$crate.xml"
+    scripts/test-summary.py "$XEBEC_SKIPPED" "$reports/$crate.xml"
+fi
+if [ $status != 0 ]; then
+    exit $status
+fi
+if [ "$crate" = raft-store ]; then
+    echo "==> The simulation needs another build, and is left out. make test runs it, and make lint checks it."
+fi
+# --all-targets would build workspace-hack as a benchmark, and so check its dev-dependencies: most of the workspace.
+cargo clippy --profile quick "${options[@]}" --lib --bins --tests --examples -- -D warnings
