@@ -13,7 +13,10 @@ require_root() {
     [ "$(id -u)" = 0 ] || { echo "error: this needs root (containers, networks). Try: sudo make ${MAKECMDGOALS:-up}" >&2; exit 1; }
 }
 
-running() { [ -f "$PID_FILE" ] && kill -0 "$(cat "$PID_FILE")" 2>/dev/null; }
+process_exists() { [ -f "$PID_FILE" ] && kill -0 "$(cat "$PID_FILE")" 2>/dev/null; }
+
+# The PID file outlives a crash, and another program may then get that process ID.
+running() { process_exists && [[ $(tr '\0' ' ' <"/proc/$(cat "$PID_FILE")/cmdline") == *' server --data-dir '* ]]; }
 
 api_ready() { [ -f "$KUBECONFIG_FILE" ] && "$XEBEC" status --kubeconfig "$KUBECONFIG_FILE" --check api; }
 node_ready() { "$XEBEC" status --kubeconfig "$KUBECONFIG_FILE" --check node; }
@@ -24,7 +27,7 @@ wait_until() {
     shift 2
     printf '==> Waiting for %s ' "$what"
     until "$@" >/dev/null 2>&1; do
-        if ! running; then
+        if ! process_exists; then
             printf '\n'
             tail -n 15 "$LOG_FILE" >&2
             echo "error: xebec server ended; its log is $LOG_FILE" >&2

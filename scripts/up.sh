@@ -11,7 +11,7 @@ else
     mkdir -p "$DATA_DIR/agent/images" "$RUN_DIR"
     cp -u "$CARGO_TARGET_DIR/xebec-example.tar" "$DATA_DIR/agent/images/"
     echo "==> Starting xebec server (data in $DATA_DIR, log in $LOG_FILE)"
-    setsid "$XEBEC" server --data-dir "$DATA_DIR" ${XEBEC_FLAGS:-} >"$LOG_FILE" 2>&1 </dev/null &
+    setsid "$XEBEC" server --data-dir "$DATA_DIR" ${XEBEC_FLAGS:-} >>"$LOG_FILE" 2>&1 </dev/null &
     echo $! >"$PID_FILE"
 fi
 
