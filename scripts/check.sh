@@ -19,14 +19,11 @@ if [ $# = 0 ]; then no_tests=warn; else no_tests=fail; fi
 XEBEC_SKIPPED=$(mktemp)
 export XEBEC_SKIPPED
 trap 'rm "$XEBEC_SKIPPED"' EXIT
-rm -f target/nextest/*/junit.xml
+report=$(new_reports_directory)/$crate.xml
 status=0
-cargo nextest run --cargo-profile quick "${options[@]}" --tests --no-tests="$no_tests" "$@" || status=$?
-if grep -qs '<testcase' target/nextest/*/junit.xml; then
-    reports=${CARGO_TARGET_DIR:-target}/test-reports/$(date --utc +%Y%m%dT%H%M%SZ)
-    mkdir -p "$reports"
-    mv target/nextest/*/junit.xml "$reports/$crate.xml"
-    scripts/test-summary.py "$XEBEC_SKIPPED" "$reports/$crate.xml"
+run_nextest "$report" "${options[@]}" --tests --no-tests="$no_tests" "$@" || status=$?
+if grep -qs '<testcase' "$report"; then
+    scripts/test-summary.py "$XEBEC_SKIPPED" "$report"
 fi
 if [ $status != 0 ]; then
     exit $status

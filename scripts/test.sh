@@ -21,12 +21,9 @@ PATH=$PATH:$TOOLS/older-kubectl/bin
 set_test_limits
 status=0
 host_before=$(scripts/host-state.sh)
-reports=${CARGO_TARGET_DIR:-target}/test-reports/$(date --utc +%Y%m%dT%H%M%SZ)
-mkdir -p "$reports"
+reports=$(new_reports_directory)
 run_tests() { # run_tests REPORT ARGUMENT...
-    rm -f target/nextest/*/junit.xml
-    cargo nextest run --cargo-profile quick --no-fail-fast --no-tests=pass "${@:2}" || status=$?
-    mv target/nextest/*/junit.xml "$reports/$1.xml"
+    run_nextest "$reports/$1.xml" --no-fail-fast --no-tests=pass "${@:2}" || status=$?
 }
 # The same targets as above: nothing is compiled again.
 run_tests tests "${TEST_TARGETS[@]}" "$@"
@@ -38,7 +35,7 @@ if [ $# = 0 ]; then
     cargo test --profile quick "${documented[@]}" --doc --quiet >"$reports/doc.txt" 2>&1 || { status=$?; cat "$reports/doc.txt"; }
 fi
 
-scripts/test-summary.py "$XEBEC_SKIPPED" "$reports"/*.xml || status=$?
+scripts/test-summary.py "$XEBEC_SKIPPED" "$reports"/{tests,simulation}.xml || status=$?
 echo "==> The duration of every test is in $reports"
 if [ -s "$XEBEC_DEBUG_TEXT" ]; then
     echo "==> xebec has shown Rust's debug text, which should be put into words:"

@@ -39,6 +39,27 @@ set_test_limits() {
     export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
 }
 
+# Creates the directory that keeps the reports of one run of the tests, and prints its path.
+new_reports_directory() {
+    local directory
+    directory=${CARGO_TARGET_DIR:-target}/test-reports/$(date --utc +%Y%m%dT%H%M%SZ)
+    mkdir -p "$directory"
+    echo "$directory"
+}
+
+# run_nextest REPORT ARGUMENT...: runs tests, and moves their JUnit report, if there is one, to the file REPORT.
+run_nextest() {
+    local status=0
+    rm -f target/nextest/*/junit.xml
+    # nextest handles Ctrl-C itself, so bash would go on with the script.
+    trap 'exit 130' INT
+    cargo nextest run --cargo-profile quick "${@:2}" || status=$?
+    if compgen -G 'target/nextest/*/junit.xml' >/dev/null; then
+        mv target/nextest/*/junit.xml "$1"
+    fi
+    return $status
+}
+
 # The value of GATEWAY_API for the packages of tests, which download nothing but from package registries.
 gateway_api_for_tests() {
     local file=${XEBEC_TEST_DATA-}/software/gateway-api.yaml
