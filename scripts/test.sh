@@ -30,8 +30,11 @@ run_tests tests "${TEST_TARGETS[@]}" "$@"
 run_tests simulation "${SIMULATION_TARGETS[@]}" "$@"
 if [ $# = 0 ]; then
     echo "==> Running the examples in doc comments"
-    # Only these crates have any, and rustdoc takes seconds for each crate.
-    documented=(-p workspace-hack -p cel -p component-metrics)
+    # rustdoc takes seconds for each crate, so it gets only those with a code block in a doc comment.
+    documented=(-p workspace-hack)
+    while read -r file; do
+        documented+=(-p "$(cd "$(dirname "$file")" && cargo pkgid)")
+    done < <(grep -rlE --include='*.rs' --exclude-dir=target '^\s*//[/!] ```' .)
     cargo test --profile quick "${documented[@]}" --doc --quiet >"$reports/doc.txt" 2>&1 || { status=$?; cat "$reports/doc.txt"; }
 fi
 
