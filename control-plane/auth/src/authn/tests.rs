@@ -13,7 +13,7 @@ use crate::rbac::bootstrap_objects;
 use crate::tokens::TokenConfig;
 
 struct Cluster {
-    directory: std::path::PathBuf,
+    directory: tempfile::TempDir,
     pki: Pki,
     tokens: ServiceAccountTokens,
     authentication: Authentication,
@@ -21,7 +21,7 @@ struct Cluster {
 }
 
 fn cluster() -> Cluster {
-    let dir = tempfile::tempdir().expect("directory");
+    let directory = tempfile::tempdir().expect("directory");
     let config = PkiConfig {
         node_name: "n".into(),
         advertise_address: "192.0.2.7".parse().expect("address"),
@@ -29,9 +29,7 @@ fn cluster() -> Cluster {
         cluster_domain: "cluster.local".into(),
         tls_sans: Vec::new(),
     };
-    // The certificates live on in memory; node_identity is not asked for after the directory is gone.
-    let directory = dir.keep();
-    let pki = Pki::load_or_create(&directory, &config).expect("certificates");
+    let pki = Pki::load_or_create(directory.path(), &config).expect("certificates");
     let objects = Arc::new(Objects::default());
     objects.put("", "serviceaccounts", json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}));
     for object in bootstrap_objects(Features::NEWEST) {
@@ -69,7 +67,7 @@ impl Cluster {
 #[tokio::test]
 async fn certificate_without_a_common_name_identifies_nobody() {
     let cluster = cluster();
-    let ca_key = std::fs::read_to_string(cluster.directory.join("ca.key")).expect("file");
+    let ca_key = std::fs::read_to_string(cluster.directory.path().join("ca.key")).expect("file");
     let ca_key = rcgen::KeyPair::from_pem(&ca_key).expect("key");
     let ca = rcgen::Issuer::from_ca_cert_pem(&cluster.pki.ca_pem(), ca_key).expect("CA");
     let mut subject = rcgen::CertificateParams::default();
