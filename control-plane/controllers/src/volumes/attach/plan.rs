@@ -146,12 +146,15 @@ pub(super) fn reported(node: &Node) -> Vec<AttachedVolume> {
 pub(super) fn plan(view: &NodeState, memory: &mut ReconcilerState) -> Plan {
     let reported = view.node.as_deref().map(reported).unwrap_or_default();
     let may_attach = view.exists && view.node.as_deref().is_some_and(is_managed);
+    let is_ready = view.node.as_deref().is_some_and(is_ready_node);
     let mut plan = Plan::default();
     for (name, needed) in &view.needed {
         let mut attachments = view.attachments.iter();
         match attachments.find(|a| a.name() == name) {
             Some(attachment) => plan.sync_attachment(view, needed, attachment, &reported),
             None if !may_attach => {}
+            // Longhorn moves a volume off a lost node by deleting its attachment, which a new one would undo.
+            None if !is_ready && needed.pods.iter().all(|pod| pod.is_deleting()) => {}
             None if needed.elsewhere.is_empty() => plan.attach.push(name.clone()),
             None => plan.blame_others(needed, name),
         }

@@ -83,6 +83,22 @@ fn volume_that_a_pod_needs_is_attached_and_then_listed_in_the_node_status() {
 }
 
 #[test]
+fn deleted_attachment_is_not_recreated_for_terminating_pods_on_a_lost_node() {
+    let terminating: Arc<Pod> =
+        Arc::new(serde_json::from_value(json!({"metadata": {"deletionTimestamp": NOW}})).expect("a pod"));
+    let needed_by = |ready: &str, pods: &[&Arc<Pod>]| {
+        let mut view = view(node(ready, true, true), true, None);
+        for needed in view.needed.values_mut() {
+            needed.pods = pods.iter().copied().cloned().collect();
+        }
+        view
+    };
+    check(needed_by("Unknown", &[&terminating]), "");
+    check(needed_by("Unknown", &[&terminating, &pod("ns", "p")]), "attach");
+    check(needed_by("True", &[&terminating]), "attach");
+}
+
+#[test]
 fn pods_get_events_that_explain_why_their_volume_is_not_attached() {
     let silent = attachment("2026-01-01T11:55:00Z", json!({"attached": false}));
     check(
