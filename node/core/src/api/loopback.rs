@@ -6,8 +6,9 @@
 //! Upstream: k3s' `pkg/agent/loadbalancer`.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use futures::future::{join_all, try_join_all};
 use net_util::{connect, relay};
 use node_io::connections::{self, ListenError};
 use tokio::net::TcpStream;
@@ -28,8 +29,18 @@ pub fn serve_on_loopback(config: &AgentConfig, servers: &Servers, tasks: &Tasks)
     let servers = if is_master { servers.only_configured() } else { servers.clone() };
     let fix = "stop the program that uses the port, or set --lb-server-port to another port or to 0";
     let check = config.health.check("api-on-loopback", fix);
-    let stop = tasks.stop.clone();
-    tasks.tracker.spawn(check.supervise(tasks.stop.clone(), move || serve(port, servers.clone(), stop.clone())));
+    let (addresses, stop) = (listen_addresses(config), tasks.stop.clone());
+    let start = move || serve(addresses.clone(), servers.clone(), stop.clone());
+    tasks.tracker.spawn(check.supervise(tasks.stop.clone(), start));
+}
+
+/// Returns `127.0.0.1`, and also `::1` where k3s uses it: its agents follow their first address, and its servers the first Service CIDR.
+fn listen_addresses(config: &AgentConfig) -> Vec<SocketAddr> {
+    let mut addresses = vec![SocketAddr::from((Ipv4Addr::LOCALHOST, config.lb_server_port))];
+    if config.node_ip.is_ipv6() || config.service_cidrs.first().is_some_and(|cidr| cidr.addr().is_ipv6()) {
+        addresses.push(SocketAddr::from((Ipv6Addr::LOCALHOST, config.lb_server_port)));
+    }
+    addresses
 }
 
 /// Returns whether the agent itself reaches the API at this port of its own machine. A listener there would keep that server from
@@ -40,8 +51,8 @@ fn is_api_port(servers: &Servers, node_ip: IpAddr, port: u16) -> bool {
     servers.in_failover_order().iter().any(|server| server.port == port && is_local(&server.host))
 }
 
-async fn serve(port: u16, servers: Servers, stop: CancellationToken) -> Result<(), ListenError> {
-    let listener = connections::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
+async fn serve(addresses: Vec<SocketAddr>, servers: Servers, stop: CancellationToken) -> Result<(), ListenError> {
+    let listeners = try_join_all(addresses.into_iter().map(connections::bind)).await?;
     let serve_one = move |client: TcpStream| {
         let forwarded = forward(client, servers.clone());
         async move {
@@ -50,7 +61,8 @@ async fn serve(port: u16, servers: Servers, stop: CancellationToken) -> Result<(
             }
         }
     };
-    connections::accept(listener, stop, serve_one).await;
+    join_all(listeners.into_iter().map(|listener| connections::accept(listener, stop.clone(), serve_one.clone())))
+        .await;
     Ok(())
 }
 
@@ -86,14 +98,32 @@ mod tests {
     use super::*;
     use crate::config::{Identity, Pem};
 
+    fn agent_config(node_ip: IpAddr, port: u16) -> AgentConfig {
+        let pem = || Pem::Inline(String::new());
+        let identity = || Identity { cert: pem(), key: pem() };
+        let mut config = AgentConfig::new("https://127.0.0.1:1", pem(), identity(), identity(), "a", node_ip, "");
+        config.lb_server_port = port;
+        config
+    }
+
+    #[test]
+    fn api_is_also_on_the_ipv6_loopback_if_the_node_or_the_cluster_prefers_ipv6() {
+        for (node_ip, service_cidrs, expected) in [
+            ("192.0.2.1", "10.43.0.0/16,fd00:43::/112", "[127.0.0.1:6444]"),
+            ("192.0.2.1", "fd00:43::/112,10.43.0.0/16", "[127.0.0.1:6444, [::1]:6444]"),
+            ("2001:db8::1", "10.43.0.0/16,fd00:43::/112", "[127.0.0.1:6444, [::1]:6444]"),
+        ] {
+            let mut config = agent_config(node_ip.parse().unwrap(), 6444);
+            config.service_cidrs = service_cidrs.split(',').map(|cidr| cidr.parse().unwrap()).collect();
+            assert_eq!(format!("{:?}", listen_addresses(&config)), expected);
+        }
+    }
+
     #[tokio::test]
     async fn taken_loopback_port_fails_a_health_check_and_does_not_end_the_agent() -> io::Result<()> {
         let other = TcpListener::bind("127.0.0.1:0").await?;
         let address = other.local_addr()?;
-        let pem = || Pem::Inline(String::new());
-        let identity = || Identity { cert: pem(), key: pem() };
-        let mut config = AgentConfig::new("https://127.0.0.1:1", pem(), identity(), identity(), "a", address.ip(), "");
-        config.lb_server_port = address.port();
+        let config = agent_config(address.ip(), address.port());
         let (tasks, mut ended) = Tasks::new(config.health.clone(), CancellationToken::new());
         serve_on_loopback(&config, &Servers::parse(&config.servers).unwrap(), &tasks);
         config.health.changed_from(&[]).await;
