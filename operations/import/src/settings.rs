@@ -194,9 +194,9 @@ impl Sources {
         for flag in ["disable-kube-proxy", "disable-network-policy"] {
             values.insert(flag.into(), (!is_k3s || self.flag(flag) == "true").to_string());
         }
-        if !is_k3s || self.disables("servicelb") {
-            set(&mut values, "disable", "servicelb");
-        }
+        let dns = self.disables("coredns").then_some("coredns");
+        let service_lb = (!is_k3s || self.disables("servicelb")).then_some("servicelb");
+        set(&mut values, "disable", &joined(dns.into_iter().chain(service_lb)));
         values
     }
 }

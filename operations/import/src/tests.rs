@@ -56,7 +56,7 @@ fn import_detects_the_settings_of_k3s_from_its_nodes_and_removes_the_k3s_finaliz
         "--cluster-cidr",
         "10.8.0.0/16",
         "--disable",
-        "traefik",
+        "traefik,coredns",
         "--disable-network-policy",
         "--disable=servicelb"
     ]);
@@ -70,7 +70,7 @@ fn import_detects_the_settings_of_k3s_from_its_nodes_and_removes_the_k3s_finaliz
     let settings = sources.settings(true, &Values::new()).unwrap();
     assert_eq!(settings.cluster_cidrs[0].to_string(), "10.8.0.0/16");
     assert_eq!(settings.node_cidr_mask_ipv4, 25);
-    assert!(settings.service_proxy && !settings.network_policy && !settings.service_lb);
+    assert!(settings.service_proxy && !settings.network_policy && !settings.service_lb && !settings.dns);
     let other = [("cluster-cidr".to_owned(), "10.9.0.0/16".to_owned())].into();
     let error = sources.settings(true, &other).unwrap_err().to_string();
     assert!(error.contains("--cluster-cidr"), "{error}");
