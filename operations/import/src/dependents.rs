@@ -18,6 +18,8 @@ const LONGHORN: &str =
 
 /// The files and directories of k3s.
 const ROOTS: [&str; 4] = ["/run/k3s", "/var/lib/rancher/k3s", "/etc/rancher/k3s", "/usr/local/bin/k3s"];
+/// The directories above [`ROOTS`]. They count only as host paths, because Rancher's other programs use them too.
+const PARENTS: [&str; 2] = ["/var/lib/rancher", "/etc/rancher"];
 /// The paths below [`ROOTS`] that have advice of their own. The volumes of local-path need none, because they stay in use.
 const PATHS: [(&str, Option<&str>); 7] = [
     ("/run/k3s/containerd", Some(SOCKET)),
@@ -58,6 +60,9 @@ pub(crate) fn changes(resource: &str, object: &Value) -> BTreeSet<&'static str> 
 
 /// Searches every string, because paths are also in scripts and in the values of charts.
 fn find_paths(value: &Value, changes: &mut BTreeSet<&'static str>) {
+    if PARENTS.contains(&value.text(&["hostPath", "path"]).trim_end_matches('/')) {
+        changes.insert(OTHER_PATH);
+    }
     match value {
         Value::Array(items) => items.iter().for_each(|item| find_paths(item, changes)),
         Value::Object(fields) => fields.values().for_each(|field| find_paths(field, changes)),
@@ -97,6 +102,9 @@ mod tests {
             ("pods", pod("DaemonSet", "/run/k3s/containerd"), None),
             ("pods", pod("Node", "/var/lib/rancher/k3s/storage/a"), None),
             ("pods", pod("Node", "/var/log"), None),
+            ("pods", pod("Node", "/var/lib/rancher"), Some(OTHER_PATH)),
+            ("pods", pod("Node", "/etc/rancher/"), Some(OTHER_PATH)),
+            ("pods", pod("Node", "/var/lib/rancher/longhorn"), None),
             ("configmaps", json!({"data": {"script": script}}), Some(OTHER_PATH)),
             ("addons.k3s.cattle.io", json!({"spec": {"source": "/var/lib/rancher/k3s/server/manifests/a"}}), None),
             ("plans.upgrade.cattle.io", plan("rancher/k3s-upgrade"), Some(PLAN)),
