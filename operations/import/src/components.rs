@@ -23,7 +23,10 @@ const fn lacking(name: &'static str, advice: &'static str) -> Component {
 
 const RETIRED_LATER: &str = "It keeps running. When all nodes run Xebec, `xebec migrate addons` retires it.";
 
-static COREDNS: Component = replaced("CoreDNS", RETIRED_LATER);
+static COREDNS: Component = replaced(
+    "CoreDNS",
+    "It keeps running. `xebec migrate addons` can retire it later, unless Cilium, Calico or kube-router needs its pods.",
+);
 static KUBE_PROXY: Component = replaced("kube-proxy", RETIRED_LATER);
 static FLANNEL: Component = replaced(
     "flannel",
