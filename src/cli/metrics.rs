@@ -15,7 +15,7 @@ pub struct MetricsArgs {
     /// Port of the controllers' metrics, with the API's address, TLS and permissions; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = 10257)]
     pub controller_manager_port: u16,
-    /// Serve the datastore's metrics and health at port 2381 of the master's address, over HTTP and without authentication.
+    /// Serve the datastore's metrics and health at port 2381 of the master's address and of loopback, over HTTP without authentication.
     #[arg(long)]
     pub etcd_expose_metrics: bool,
 }

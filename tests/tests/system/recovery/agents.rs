@@ -131,6 +131,7 @@ fn agent_that_starts_while_its_master_is_down_waits_and_then_registers_its_node(
     ensure!(matches!(code, 401 | 403), "the API on loopback answered an anonymous client with {code}");
     let metrics = format!("http://{}:2381/metrics", cluster.master.host.address);
     contains(&Curl::on(&agent.host, metrics).ok()?, "etcd_server_has_leader")?;
+    contains(&Curl::on(&cluster.master.host, "http://127.0.0.1:2381/metrics").ok()?, "etcd_server_has_leader")?;
 
     let capacity = r#"{"status":{"capacity":{"example.com/a":"4"}}}"#;
     let patch = format!("patch node {NAME} --subresource=status --type=merge -p {capacity}");
