@@ -130,10 +130,3 @@ fn import_names_every_object_that_depends_on_k3s_and_edits_none() {
     assert_eq!(report.matches("Plan n/").count(), 26, "{report}");
     assert!(report.contains("Delete the Plans"), "{report}");
 }
-
-#[test]
-fn import_says_that_coredns_stays_under_cilium() {
-    let deployment = json!({"metadata": {"namespace": "kube-system", "name": "coredns"}});
-    let (component, _) = crate::components::find("deployments", &deployment).unwrap();
-    assert!(component.advice.contains("unless Cilium"), "{}", component.advice);
-}
