@@ -36,7 +36,8 @@ impl Status {
         parts.extend((!self.workloads.is_empty()).then(|| self.workload_table()));
         let held = self.held_back.iter().flatten();
         let held = held.map(|held| {
-            format!("{} of {}: {}. To delete it:\n  {}", held.object, held.file, held.reason, held.command)
+            let keep = "To keep it for good, remove its annotation xebec.io/addon.";
+            format!("{} of {}: {}. {keep} To delete it:\n  {}", held.object, held.file, held.reason, held.command)
         });
         let problems = self.problems.0.iter().map(|(source, message)| format!("{source}: {message}"));
         for (title, lines) in
