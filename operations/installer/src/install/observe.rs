@@ -90,12 +90,14 @@ pub async fn must_join_again(role: &Role) -> bool {
 /// tells the operator what was observed.
 pub async fn outcome(role: &Role) -> Result<String> {
     let service = role.service;
+    let (name, status_command) = (service.name(), service.init().command("status"));
+    let loaded = wait_for_settings(&role.data_dir).await.with_context(|| {
+        format!("{name} does not respond: see whether `{status_command}` shows a failure, another command line or another user")
+    })?;
     ensure!(
-        has_current_settings(role).await,
-        "{} runs, but does not report the settings of {}: see whether `{}` shows another command line or user",
-        service.name(),
-        service.config_file().display(),
-        service.init().command("status")
+        Some(loaded) == service.settings_digest(Some(&service.config_file())),
+        "{name} runs, but not with the settings of {}: see whether `{status_command}` shows another command line",
+        service.config_file().display()
     );
     let sentence = match service {
         Service::SERVER => master(role).await?,
@@ -106,6 +108,14 @@ pub async fn outcome(role: &Role) -> Result<String> {
         println!("Not healthy yet: {problem}");
     }
     Ok(sentence)
+}
+
+/// Waits until the service reports the digest of its settings. Silence does not mean other settings: the machine may be overloaded.
+async fn wait_for_settings(data_dir: &Path) -> Result<String> {
+    poll::until(START_TIMEOUT, async || {
+        health_socket::loaded_settings(data_dir).await.context("it reports no settings")
+    })
+    .await
 }
 
 async fn agent(role: &Role) -> Result<String> {
@@ -188,4 +198,18 @@ async fn lasting_problems(cluster: &ClusterAccess) -> Vec<String> {
     });
     let _ = healthy.await;
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn installation_waits_for_a_service_that_is_silent_at_first() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let mut settings = Box::pin(wait_for_settings(data_dir.path()));
+        assert!(tokio::time::timeout(Duration::from_millis(100), &mut settings).await.is_err());
+        let _socket = health_socket::serve(data_dir.path(), "a", Some("digest".to_owned()), None, None);
+        assert_eq!(settings.await.unwrap(), "digest");
+    }
 }
