@@ -10,6 +10,19 @@ set -eu
 fail() { echo "error: $*" >&2; exit 1; }
 download() { curl --fail --silent --show-error --location --retry 3 --output "$1" "$url/$1" || fail "cannot download $url/$1"; }
 
+# Waits up to ten minutes for another apt, such as the daily update. DPkg::Lock::Timeout does not cover the locks of lists and archives.
+apt_get() {
+    for _ in $(seq 120); do
+        status=0
+        LC_ALL=C DEBIAN_FRONTEND=noninteractive apt-get "$@" 2>errors || status=$?
+        if [ "$status" = 0 ] || ! grep -q 'Could not get lock' errors; then break; fi
+        echo "Waiting for another run of apt to end"
+        sleep 5
+    done
+    cat errors >&2
+    return "$status"
+}
+
 # A function, so that a download of this file that breaks off runs nothing.
 main() {
     # The release workflow fills this in.
@@ -38,7 +51,7 @@ main() {
     echo "$line" | sha256sum -c >/dev/null 2>&1 || fail "$package does not match its checksum; nothing was installed"
 
     case $package in
-    *.deb) apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "./$package" -o DPkg::Lock::Timeout=600 ;;
+    *.deb) apt_get update -qq && apt_get install --yes --no-install-recommends "./$package" ;;
     *.rpm) dnf install --assumeyes "./$package" ;;
     *.tgz) mkdir -p /opt && tar -xzf "$package" -C /opt ;;
     esac </dev/null || fail "cannot install $package"

@@ -135,6 +135,7 @@ install_python_client() { # install_python_client NAME PACKAGE...
 }
 install_python_client etcd3 'etcd3==0.12.0' 'protobuf<4' 'tenacity<7'
 install_python_client patroni 'patroni[etcd3]==4.1.5' 'psycopg2-binary>=2.9'
+install_python_client ansible 'ansible-core>=2.19,<2.20'
 install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
 install_python_client playwright 'playwright>=1.50'
 
@@ -150,9 +151,9 @@ make_root() {
         mv "$folder.part" "$folder"
     fi
 }
-# The test of the packages boots the first, and `chaos operator` the second.
+# The tests of the packages boot both, and `chaos operator` the second.
 make_root root curl,rpm
-make_root node-root containerd,runc,containernetworking-plugins,nftables,xfsprogs,ca-certificates
+make_root node-root containerd,runc,containernetworking-plugins,nftables,xfsprogs,ca-certificates,curl,python3
 
 # Traefik, packed as the image that `--ingress-controller traefik` names.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/traefik"

@@ -4,6 +4,7 @@
 mod again;
 mod cgroups;
 mod procedures;
+mod provisioning;
 mod rpm;
 mod tutorial;
 mod upgrade;
