@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# archive.sh busybox|openrc|arm64: the node archive in a root that has only busybox, as a service of OpenRC with a read-only /usr,
+# archive.sh busybox|openrc|arm64|arm64_master: the node archive in a root that has only busybox, as a service of OpenRC with a read-only /usr,
 # or on an emulated ARM machine.
 # shellcheck source=common.sh
 . "$(dirname "$0")/common.sh"

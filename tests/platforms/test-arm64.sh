@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A node on an emulated ARM machine, joined to a master on this one. Run by `make test-long PARTS=arm64`.
+# An emulated ARM machine, as a master and then as a node of a master on this one. Run by `make test-long PARTS=arm64`.
 # It cross-compiles a release, unless XEBEC_PACKAGES names a folder with the node archives of both architectures.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -32,4 +32,5 @@ if [ -z "${XEBEC_PACKAGES-}" ]; then
     pack_test_build node
     GATEWAY_API=$(gateway_api_for_tests) ARCH=aarch64 OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS=node packaging/package.sh
 fi
+scripts/sandbox.sh tests/platforms/archive.sh arm64_master
 scripts/sandbox.sh tests/platforms/archive.sh arm64
