@@ -106,7 +106,9 @@ fn fenced_at(pod: &Pod, node: &Node) -> Option<Timestamp> {
     let tolerated = SignedDuration::from_secs(toleration_seconds(pod, unreachable)?);
     let begun = after(since.max(pod.created()), tolerated).max(after(since, FENCE_TIMEOUT));
     let spec = pod.spec.as_ref()?;
-    let grace = spec.termination_grace_period_seconds.unwrap_or(30).max(0);
+    // The node may or may not have heard of the deletion's own grace period.
+    let of_deletion = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+    let grace = spec.termination_grace_period_seconds.unwrap_or(30).max(of_deletion).max(0);
     Some(after(begun, SignedDuration::from_secs(grace)))
 }
 
@@ -247,8 +249,8 @@ mod tests {
             let node = json!({"metadata": {"annotations": {SELF_FENCE: fences}}, "spec": {"taints": [
                 {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
             let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
-            let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"containers": [],
-                "terminationGracePeriodSeconds": grace, "tolerations": [toleration]}});
+            let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 5},
+                "spec": {"containers": [], "terminationGracePeriodSeconds": grace, "tolerations": [toleration]}});
             let node = serde_json::from_value(node).expect("a node");
             let pod = serde_json::from_value(pod).expect("a pod");
             let found = fenced_at(&pod, &node).map(|at| at.to_string());
@@ -256,6 +258,7 @@ mod tests {
         };
         check("true", 300, 10, Some("2026-01-01T01:04:10Z"));
         check("true", 0, 10, Some("2026-01-01T00:59:50Z"));
+        check("true", 0, 1, Some("2026-01-01T00:59:45Z"));
         check("false", 0, 10, None);
     }
 
