@@ -11,6 +11,7 @@ export PIP_DEFAULT_TIMEOUT=${PIP_DEFAULT_TIMEOUT:-180}
 packages=()
 command -v curl >/dev/null || packages+=(curl)
 command -v openssl >/dev/null || packages+=(openssl)
+command -v ssh >/dev/null || packages+=(openssh-client)
 command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v pgrep >/dev/null || packages+=(procps)
 command -v chromium-headless-shell >/dev/null || packages+=(chromium-headless-shell)
