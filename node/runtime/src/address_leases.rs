@@ -1,4 +1,4 @@
-//! Reconciles the IP leases and result files of the CNI plugins with the runtime's sandboxes.
+//! Reconciles the IP leases of the CNI plugins with the runtime's sandboxes.
 //!
 //! The IPAM plugin `host-local` records each pod's address in a lease file that it never syncs to disk, and frees the address only when the
 //! sandbox named in that file is stopped. A power cut or a full disk therefore leaves leases that are empty or belong to no sandbox. They
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use k8s_cri::v1::{PodSandbox, PodSandboxState};
+use k8s_cri::v1::PodSandboxState;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::cri::Cri;
@@ -24,8 +24,6 @@ const PERIOD: Duration = Duration::from_secs(4);
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// The directory in which the host-local IPAM plugin keeps the pod network's leases, relative to the agent's directory.
 const LEASES: &str = "cni/xebec";
-/// The directory in which containerd caches the results of the CNI plugins, in files named `NETWORK-SANDBOX-DEVICE`.
-const RESULTS: &str = "/var/lib/cni/results";
 
 /// The sandbox id for each leased address; empty if the lease file is empty.
 type Leases = BTreeMap<IpAddr, String>;
@@ -47,7 +45,7 @@ impl std::fmt::Display for Repair {
     }
 }
 
-/// Keeps the CNI plugins' IP leases and result files in sync with the runtime's sandboxes. Never returns.
+/// Keeps the CNI plugins' IP leases in sync with the runtime's sandboxes. Never returns.
 pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
     let dir = agent_dir.join(LEASES);
     let (mut sandboxes, mut before) = (Sandboxes::new(), BTreeSet::new());
@@ -105,33 +103,18 @@ async fn list_sandboxes_with_ips(cri: &Cri, cached: &Sandboxes) -> Result<Sandbo
     for sandbox in cri.list_sandboxes(&[]).await? {
         let is_ready = sandbox.state() == PodSandboxState::SandboxReady;
         let addresses = match cached.get(&sandbox.id) {
-            Some(addresses) if is_ready => addresses.clone(),
-            Some(_) => Vec::new(),
-            None if is_ready => {
+            _ if !is_ready => Vec::new(),
+            Some(addresses) => addresses.clone(),
+            None => {
                 let status = cri.sandbox_status(&sandbox.id).await?;
                 let network = status.and_then(|status| status.network).unwrap_or_default();
                 let further = network.additional_ips.into_iter().map(|further| further.ip);
                 [network.ip].into_iter().chain(further).filter_map(|ip| ip.parse().ok()).collect()
             }
-            None => {
-                remove_torn_results(&sandbox);
-                Vec::new()
-            }
         };
         sandboxes.insert(sandbox.id, addresses);
     }
     Ok(sandboxes)
-}
-
-/// Removes a sandbox's incomplete cached CNI results. containerd 1 cannot stop a sandbox with such a result, but can stop one without any.
-fn remove_torn_results(sandbox: &PodSandbox) {
-    for (network, device) in [("xebec", "eth0"), ("cni-loopback", "lo")] {
-        let path = Path::new(RESULTS).join(format!("{network}-{}-{device}", sandbox.id));
-        let is_torn = |text: Vec<u8>| serde_json::from_slice::<serde_json::Value>(&text).is_err();
-        if std::fs::read(&path).is_ok_and(is_torn) {
-            let _ = std::fs::remove_file(path);
-        }
-    }
 }
 
 fn read(dir: &Path) -> Leases {

@@ -7,6 +7,7 @@
 mod gate;
 mod image_removal;
 pub mod runtime_features;
+mod torn_results;
 pub(crate) mod transport;
 
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use hyper_util::rt::TokioIo;
 use k8s_cri::v1 as cri;
 use k8s_cri::v1::image_service_client::ImageServiceClient;
 use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
+use node_network::CNI_RESULTS;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
@@ -140,11 +142,13 @@ impl Cri {
     pub async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let message = cri::StopPodSandboxRequest { pod_sandbox_id: id.into() };
         ignore_not_found(self.runtime.clone().stop_pod_sandbox(timed(message, REQUEST_TIMEOUT)).await)
+            .inspect_err(|_| torn_results::remove(Path::new(CNI_RESULTS), id))
     }
 
     pub async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let message = cri::RemovePodSandboxRequest { pod_sandbox_id: id.into() };
         ignore_not_found(self.runtime.clone().remove_pod_sandbox(timed(message, REQUEST_TIMEOUT)).await)
+            .inspect_err(|_| torn_results::remove(Path::new(CNI_RESULTS), id))
     }
 
     pub async fn sandbox_status(&self, id: &str) -> Result<Option<cri::PodSandboxStatus>> {

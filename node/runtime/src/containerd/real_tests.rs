@@ -229,6 +229,10 @@ async fn import(agent: &Agent) {
 
 async fn remove(cri: &Cri, pods: &[Pod]) {
     for pod in pods {
+        // As after a power cut. With containerd 1, the first attempt to stop the sandbox then fails.
+        let result = Path::new(node_network::CNI_RESULTS).join(format!("xebec-{}-eth0", pod.sandbox));
+        std::fs::File::options().write(true).truncate(true).open(result).expect("a cached CNI result");
+        let _ = cri.stop_sandbox(&pod.sandbox).await;
         cri.stop_sandbox(&pod.sandbox).await.expect("the sandbox stops");
         cri.remove_sandbox(&pod.sandbox).await.expect("the sandbox goes");
     }
