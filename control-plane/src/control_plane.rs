@@ -248,10 +248,14 @@ impl ControlPlane {
 /// the loopback address.
 pub fn local_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
-        let loopback: IpAddr = if address.is_ipv4() { [127, 0, 0, 1].into() } else { [0, 0, 0, 0, 0, 0, 0, 1].into() };
-        address.set_ip(loopback);
+        address.set_ip(loopback_of(address.ip()));
     }
     address
+}
+
+/// Returns the loopback address of the family of `ip`.
+pub fn loopback_of(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { [127, 0, 0, 1].into() } else { [0, 0, 0, 0, 0, 0, 0, 1].into() }
 }
 
 /// Writes the administrator's kubeconfig, and a copy if one is configured. Returns the path of the original.

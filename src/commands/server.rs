@@ -11,7 +11,7 @@ mod lifetime;
 mod own_node;
 mod pre_shared;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use control_plane::ControlPlane;
 use etcd_api::{Front, Options};
 use features::Features;
 use futures::FutureExt;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use health::Health;
 use machine::data_disk::DataDisk;
 use machine::health_socket;
@@ -381,26 +381,29 @@ async fn etcd_front(
         serve_store(args, resolved, front.clone(), tls, lifetime).await?;
     }
     if let Some(port) = args.metrics.etcd_port() {
-        let (front, own_address) = (front.clone(), resolved.own_address);
-        let serve = move || serve_store_metrics(front.clone(), own_address, port);
         let fix = "stop the program that uses the port, or remove --etcd-expose-metrics";
-        lifetime.tasks.spawn(resolved.health.check("etcd-metrics", fix).supervise(lifetime.shutdown.clone(), serve));
+        for (check, ip) in store_metrics_addresses(resolved.own_address) {
+            let front = front.clone();
+            let serve = move || serve_store_metrics(front.clone(), SocketAddr::new(ip, port));
+            lifetime.tasks.spawn(resolved.health.check(check, fix).supervise(lifetime.shutdown.clone(), serve));
+        }
     }
     Ok(front)
 }
 
-/// Serves at the master's address and on loopback, as k3s does.
-async fn serve_store_metrics(front: Front, own_address: IpAddr, port: u16) -> Result<()> {
-    let loopback =
-        if own_address.is_ipv4() { IpAddr::V4(Ipv4Addr::LOCALHOST) } else { IpAddr::V6(Ipv6Addr::LOCALHOST) };
-    let mut servers = Vec::new();
-    for ip in [Some(own_address), (!own_address.is_loopback()).then_some(loopback)].into_iter().flatten() {
-        let address = SocketAddr::new(ip, port);
-        let listener = tokio::net::TcpListener::bind(address).await;
-        let listener = listener.with_context(|| format!("cannot listen on {address} for the datastore's metrics"))?;
-        servers.push(front.serve_metrics(listener, None));
+/// Returns the master's address and loopback, where k3s serves etcd's metrics, each with the name of its health check.
+fn store_metrics_addresses(own: IpAddr) -> Vec<(&'static str, IpAddr)> {
+    let mut addresses = vec![("etcd-metrics", own)];
+    if !own.is_loopback() {
+        addresses.push(("etcd-metrics-on-loopback", control_plane::loopback_of(own)));
     }
-    try_join_all(servers).await?;
+    addresses
+}
+
+async fn serve_store_metrics(front: Front, address: SocketAddr) -> Result<()> {
+    let listener = tokio::net::TcpListener::bind(address).await;
+    let listener = listener.with_context(|| format!("cannot listen on {address} for the datastore's metrics"))?;
+    front.serve_metrics(listener, None).await?;
     Ok(())
 }
 

@@ -8,7 +8,6 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use futures::future::{join_all, try_join_all};
 use net_util::{connect, relay};
 use node_io::connections::{self, ListenError};
 use tokio::net::TcpStream;
@@ -28,10 +27,12 @@ pub fn serve_on_loopback(config: &AgentConfig, servers: &Servers, tasks: &Tasks)
     let is_master = config.settings.is_some();
     let servers = if is_master { servers.only_configured() } else { servers.clone() };
     let fix = "stop the program that uses the port, or set --lb-server-port to another port or to 0";
-    let check = config.health.check("api-on-loopback", fix);
-    let (addresses, stop) = (listen_addresses(config), tasks.stop.clone());
-    let start = move || serve(addresses.clone(), servers.clone(), stop.clone());
-    tasks.tracker.spawn(check.supervise(tasks.stop.clone(), start));
+    for address in listen_addresses(config) {
+        let name = if address.is_ipv4() { "api-on-loopback" } else { "api-on-ipv6-loopback" };
+        let (servers, stop) = (servers.clone(), tasks.stop.clone());
+        let start = move || serve(address, servers.clone(), stop.clone());
+        tasks.tracker.spawn(config.health.check(name, fix).supervise(tasks.stop.clone(), start));
+    }
 }
 
 /// Returns `127.0.0.1`, and also `::1` where k3s uses it: its agents follow their first address, and its servers the first Service CIDR.
@@ -51,8 +52,8 @@ fn is_api_port(servers: &Servers, node_ip: IpAddr, port: u16) -> bool {
     servers.in_failover_order().iter().any(|server| server.port == port && is_local(&server.host))
 }
 
-async fn serve(addresses: Vec<SocketAddr>, servers: Servers, stop: CancellationToken) -> Result<(), ListenError> {
-    let listeners = try_join_all(addresses.into_iter().map(connections::bind)).await?;
+async fn serve(address: SocketAddr, servers: Servers, stop: CancellationToken) -> Result<(), ListenError> {
+    let listener = connections::bind(address).await?;
     let serve_one = move |client: TcpStream| {
         let forwarded = forward(client, servers.clone());
         async move {
@@ -61,8 +62,7 @@ async fn serve(addresses: Vec<SocketAddr>, servers: Servers, stop: CancellationT
             }
         }
     };
-    join_all(listeners.into_iter().map(|listener| connections::accept(listener, stop.clone(), serve_one.clone())))
-        .await;
+    connections::accept(listener, stop, serve_one).await;
     Ok(())
 }
 
@@ -131,6 +131,17 @@ mod tests {
         assert!(problem.contains(&address.to_string()) && problem.contains("--lb-server-port"), "{problem}");
         assert!(ended.try_recv().is_err());
         Ok(())
+    }
+
+    #[tokio::test]
+    async fn taken_port_on_the_ipv6_loopback_leaves_the_ipv4_loopback_open() -> io::Result<()> {
+        let other = TcpListener::bind("[::1]:0").await?;
+        let address = other.local_addr()?;
+        let config = agent_config(address.ip(), address.port());
+        let (tasks, _ended) = Tasks::new(config.health.clone(), CancellationToken::new());
+        serve_on_loopback(&config, &Servers::parse(&config.servers).unwrap(), &tasks);
+        config.health.changed_from(&[]).await;
+        TcpStream::connect((Ipv4Addr::LOCALHOST, address.port())).await.map(drop)
     }
 
     #[tokio::test]
