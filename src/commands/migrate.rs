@@ -44,7 +44,9 @@ async fn replace(options: Options, part: Part, given: &MachineArgs, join: Option
     plan.complete(&given.flags, state);
     plan.print(&role.data_dir);
     let checks = check::options(&installation.role);
-    let checked = report_some(checks, false, |name| CHECKS_BESIDE_THE_OLD.contains(&name)).await;
+    // The plan is read before the cluster that issues the token exists, and itself refuses to be applied without one.
+    let counts = |name: &str| CHECKS_BESIDE_THE_OLD.contains(&name) && (name != "token" || role.token.is_some());
+    let checked = report_some(checks, false, counts).await;
     if !installation.skip_checks {
         checked.context("nothing was changed")?;
     }

@@ -100,7 +100,7 @@ pub async fn report(options: Options, all: bool) -> Result<()> {
 }
 
 /// Runs and prints the preflight checks like [`report`], but only those whose names `counts` accepts.
-pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bool) -> Result<()> {
+pub async fn report_some(mut options: Options, all: bool, counts: impl Fn(&str) -> bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(&options))).into();
     found.push(("security", std::mem::take(&mut options.security)));
     found.extend(options.addons.take().map(|addons| ("add-ons", addons)));

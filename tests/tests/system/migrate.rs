@@ -66,6 +66,20 @@ fn migration_plan_has_every_setting_and_file_of_k3s_and_shows_no_secret() -> Res
     Ok(())
 }
 
+#[test]
+fn plan_for_an_agent_can_be_read_before_a_token_exists() -> Result<()> {
+    ensure_root_in_sandbox()?;
+    let old_master = Cluster::control_plane()?;
+    fs::create_dir_all("/run/systemd/system")?;
+    let unit =
+        format!("[Service]\nExecStart=/usr/local/bin/k3s agent --server https://127.0.0.1:{}\n", old_master.port());
+    fs::write("/run/systemd/system/k3s-agent.service", unit)?;
+    let plan = run(Command::new(binary()?).args(["migrate", "node"]), "")?;
+    contains(&plan.stdout, "pass --token")?;
+    ensure!(!["master", "token"].iter().any(|check| plan.stderr.contains(check)), "{}", plan.stdout);
+    Ok(())
+}
+
 const CLAIM: &str = "
 apiVersion: v1
 kind: Pod
