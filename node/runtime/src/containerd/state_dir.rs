@@ -43,14 +43,18 @@ pub fn volatile_dir(agent_dir: &Path) -> PathBuf {
 }
 
 /// Prepares the state directory for a containerd that is about to start, and returns its path.
-pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
+pub(super) fn prepare(paths: &Paths) -> Result<PathBuf, ContainerdError> {
     let (state, former) = (paths.state.as_path(), paths.former_state.as_path());
     if same_file(state, former) {
-        return Ok(state);
+        return Ok(state.to_owned());
+    }
+    // A move behind a link changes the canonical path. With a new state directory, containerd would start every pod a second time.
+    if let Some(used) = state_of_shims(&paths.socket).filter(|used| used != state && used.starts_with(PARENT)) {
+        return Ok(used);
     }
     // In another mount namespace the bind mount is not seen, and the former directory is empty.
     if bundles(former).next().is_some() && has_shims(former) {
-        return Ok(former);
+        return Ok(former.to_owned());
     }
     for dir in [Path::new(PARENT), state] {
         std::fs::create_dir_all(dir)
@@ -60,7 +64,21 @@ pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
     if let Err(error) = expose_at_legacy_path(state, former) {
         tracing::warn!(%error, "failed to mount containerd's state in the agent's directory");
     }
-    Ok(state)
+    Ok(state.to_owned())
+}
+
+/// Returns the state directory of the running shims that a containerd at `socket` has started.
+fn state_of_shims(socket: &Path) -> Option<PathBuf> {
+    let folder = socket.parent()?;
+    processes().find_map(|(_, at)| {
+        let bundle = at.join("cwd").read_link().ok()?;
+        let state = bundle.parent()?.to_str()?.strip_suffix(BUNDLES)?.strip_suffix('/')?;
+        let line = std::fs::read_to_string(at.join("cmdline")).ok()?;
+        let address = line.split('\0').skip_while(|word| *word != "-address").nth(1)?;
+        // In a container the same path is another directory.
+        let is_own = same_file(Path::new(address).parent()?, folder) && same_file(&at.join("cwd"), &bundle);
+        is_own.then(|| PathBuf::from(state))
+    })
 }
 
 fn expose_at_legacy_path(state: &Path, former: &Path) -> io::Result<()> {
@@ -124,4 +142,32 @@ pub fn remove_state(agent_dir: &Path) -> io::Result<()> {
     // Other agents may still use it.
     let _ = std::fs::remove_dir(PARENT);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn state_of_running_shims_is_found_after_a_move_behind_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().canonicalize().unwrap().join(name);
+        let bundle = at("state").join(BUNDLES).join("sandbox");
+        for directory in [&bundle, &at("old"), &at("other")] {
+            std::fs::create_dir_all(directory).unwrap();
+        }
+        let mut command = Command::new("bash");
+        command.args(["-c", "echo; read", "shim", "-address"]).arg(at("old/socket")).current_dir(bundle);
+        let mut shim = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        shim.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        std::fs::rename(at("old"), at("new")).unwrap();
+        std::os::unix::fs::symlink("new", at("old")).unwrap();
+        let found = ["old", "new", "other"].map(|name| state_of_shims(&at(name).join("socket")));
+        // This closes its input, which ends it.
+        shim.wait().unwrap();
+        assert_eq!(found, [Some(at("state")), Some(at("state")), None]);
+    }
 }

@@ -147,7 +147,7 @@ impl Containerd {
         for dir in [&paths.root, &paths.cni_conf_dir] {
             std::fs::create_dir_all(dir).map_err(ContainerdError::file("cannot create", dir))?;
         }
-        let text = render(&desired.config, state_dir::prepare(paths)?, plugins);
+        let text = render(&desired.config, &state_dir::prepare(paths)?, plugins);
         match write_if_changed(&paths.config, &text) {
             Ok(()) if plugins == Plugins::WithCri => {}
             Err(error) if !paths.config.metadata().is_ok_and(|old| old.len() > 0) => {
