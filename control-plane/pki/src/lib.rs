@@ -44,7 +44,8 @@ pub use files::KubeconfigFile;
 pub use key_file::keys_in_pem;
 pub use kubeconfig::{cluster_info, kubeconfig, with_ca};
 pub use rotation::{
-    CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates, newest, rotate,
+    CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates, conflicting_key,
+    expires_after, newest, rotate,
 };
 pub use rotation_status::RotationStatus;
 pub use signer::{CsrSummary, parse_csr};

@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use super::authority::{common_name, unix_seconds};
 use super::{PkiError, profile};
 
-pub use order::newest;
+pub use order::{conflicting_key, expires_after, newest};
 
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";

@@ -111,6 +111,20 @@ impl Bundle {
         authorities.any(|(name, own)| other.0.get(name).is_some_and(|its| its != own))
     }
 
+    /// Returns the name of a file that may hold a revoked CA or key if the master in `server` combines its `own` keys with this bundle's.
+    pub fn conflict_with(&self, own: &Self, server: &Path) -> Result<Option<String>> {
+        for (name, content) in self.0.iter().filter(|(name, _)| name.ends_with("-ca.crt")) {
+            if let Some(held) = own.0.get(name)
+                && pki::expires_after(&hex::decode(content)?, &hex::decode(held)?)
+            {
+                return Ok(Some(name.clone()));
+            }
+        }
+        let held = own.rotated().unwrap_or_default();
+        let key = pki::conflicting_key(&self.rotated()?, &held, &|key| retired_path(server, key).exists());
+        Ok(key.map(|name| format!("tls/{name}")))
+    }
+
     /// Returns the newer CA and service-account key of this bundle and of `own`, which the master in `server` has. `is_own_later` decides
     /// if the keys do not.
     pub fn newest(&self, own: &RotatedFiles, is_own_later: bool, server: &Path) -> Result<RotatedFiles> {
@@ -155,10 +169,10 @@ impl Bundle {
         self
     }
 
-    /// Returns this bundle's server token and settings with the CAs and keys of `own`. A file that `own` lacks stays, unless a rotation
-    /// can remove it.
-    pub fn with_keys_of(&self, own: Self) -> Result<Self> {
-        let (rotated, mut files) = (own.rotated()?, self.0.clone());
+    /// Returns this bundle's server token and settings with the CAs and keys of `own`, which the master in `server` has. A key that `own`
+    /// lacks, or has in an older version, stays.
+    pub fn with_keys_of(&self, own: Self, server: &Path) -> Result<Self> {
+        let (rotated, mut files) = (self.newest(&own.rotated()?, true, server)?, self.0.clone());
         files.extend(own.0.into_iter().filter(|(name, _)| name.starts_with("tls/") || name == ENCRYPTION_KEY_FILE));
         Ok(Self(files).with_rotated(&rotated))
     }
@@ -362,6 +376,17 @@ mod tests {
         assert_eq!(first.newest(&own, false, server).unwrap(), own);
         let are_outdated = [first, begun, finished].map(|bundle| bundle.has_retired_key(server).unwrap());
         assert_eq!(are_outdated, [true, true, false]);
+    }
+
+    #[test]
+    fn key_that_a_master_has_lost_comes_from_the_snapshot_unless_it_is_retired() {
+        let directory = tempfile::tempdir().unwrap();
+        let server = directory.path();
+        let snapshot = Bundle::default().with_rotated(&[("sa.key".to_owned(), "key".to_owned())].into());
+        assert_eq!(snapshot.conflict_with(&Bundle::default(), server).unwrap(), None);
+        assert_eq!(snapshot.with_keys_of(Bundle::default(), server).unwrap(), snapshot);
+        write_private(&retired_path(server, "key"), "key").unwrap();
+        assert_eq!(snapshot.conflict_with(&Bundle::default(), server).unwrap().unwrap(), "tls/sa.key");
     }
 
     #[test]

@@ -83,9 +83,9 @@ fn keep_revocations(server: &Path, received: &Path) -> Result<()> {
     if server.join(fencing::FILE).exists() {
         Known { bundle_revision: 0, ..Known::read(server) }.write(received)?;
     }
-    let own = Bundle::read(server)?;
-    if own.is_complete() && Bundle::read(received)?.precedes_keys_of(server)? {
-        own.write_rotated(received)?;
+    let (own, cluster) = (Bundle::read(server)?, Bundle::read(received)?);
+    if own.is_complete() && cluster.precedes_keys_of(server)? {
+        cluster.with_keys_of(own, server)?.write_rotated(received)?;
     }
     Ok(())
 }

@@ -230,13 +230,15 @@ impl Restore {
                 self.succeed(&current)?;
                 self.members.clear();
             } else {
+                self.refuse_conflict(&Bundle::read(&self.server)?)?;
                 known_on(&self.server).write(&self.server)?;
             }
         } else {
             let own = Bundle::read(&self.server)?;
             // A master that has lost its server token still knows the cluster's newest keys.
             if keeps_own && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
-                self.bundle.with_keys_of(own)?.write(&self.staging.path())?;
+                self.refuse_conflict(&own)?;
+                self.bundle.with_keys_of(own, &self.server)?.write(&self.staging.path())?;
                 self.bundle.add_root_keys(&self.staging.path())?;
                 let mut known = known_on(&self.server);
                 // A master that has another server token has encrypted its pre-shared tokens with that.
@@ -262,13 +264,20 @@ impl Restore {
         let restored = StoppedMember::open(&self.staging.path().join(STORE))?;
         let mut all = former_clusters(&restored)?;
         all.extend(former_clusters(current)?);
+        let own = self.own_keys(current)?;
+        // Revisions prove an order only within one cluster.
+        if restored.predecessor()?.is_none_or(|former| former.cluster_id != current.cluster_id()) {
+            if is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
+                self.refuse_other_cas(current)?;
+            }
+            self.refuse_conflict(&own)?;
+        }
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
-            if is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
-                self.refuse_other_cas(current)?;
-            } else {
-                let keys = self.surviving_keys(current)?;
+            if !is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
+                let newest = self.bundle.newest(&own.rotated()?, true, &self.server)?;
+                let keys = own.with_rotated(&newest);
                 puts.push((Bytes::from_static(stored_keys::KEY), stored_keys::encrypted(&self.server, &keys)?));
             }
             // A damaged store may have lost the last change of the tokens. The start then writes this master's copy of them.
@@ -298,19 +307,32 @@ impl Restore {
         Ok(())
     }
 
+    /// Fails if a choice between this master's `own` keys and the snapshot's could make a revoked one valid.
+    fn refuse_conflict(&self, own: &Bundle) -> Result<()> {
+        let Some(file) = self.bundle.conflict_with(own, &self.server)? else {
+            return Ok(());
+        };
+        anyhow::bail!(
+            "nothing was restored: this master and the snapshot disagree about {file}, and one of them may have a revoked version. \
+             If that file is lost or damaged, copy it from another master. To take all keys and tokens from the snapshot instead, \
+             stop all masters, move {} away, restore again with the server token as --token, and repeat every rotation since the snapshot",
+            self.server.display()
+        )
+    }
+
     fn stored_keys(&self, current: &StoppedMember) -> Result<Bundle> {
         stored_keys::bundle_of(current, &Token::Generated(server_token::read_or_create(&self.server)?))
     }
 
-    /// Returns this master's keys, with the newest CA and service-account key among its files, its `current` store and the snapshot.
-    fn surviving_keys(&self, current: &StoppedMember) -> Result<Bundle> {
+    /// Returns this master's keys, with the newest CA and service-account key among its files and its `current` store.
+    fn own_keys(&self, current: &StoppedMember) -> Result<Bundle> {
         let own = Bundle::read(&self.server)?;
         // Either the files or the store may be damaged.
         let mut files = own.rotated().unwrap_or_default();
         if let Ok(held) = self.stored_keys(current) {
             files = held.newest(&files, true, &self.server)?;
         }
-        Ok(own.with_rotated(&self.bundle.newest(&files, true, &self.server)?))
+        Ok(own.with_rotated(&files))
     }
 }
 

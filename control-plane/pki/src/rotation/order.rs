@@ -7,27 +7,55 @@ use super::{
 
 /// Returns the newer CA and the newer service-account key of the `stored` files and a master's `own`.
 ///
-/// The files decide, together with `is_retired`, which says whether the master has seen a private key removed. If they decide for only one
-/// of the two credentials, the other follows it. `is_own_later` counts only if they decide for neither, or for a rotation that only
-/// the master has begun.
+/// The files decide, together with `is_retired`, which says whether the master has seen a private key removed. `is_own_later` counts only
+/// for a credential about which they prove nothing.
 pub fn newest(
     stored: &RotatedFiles,
     own: &RotatedFiles,
     is_own_later: bool,
     is_retired: &dyn Fn(&str) -> bool,
 ) -> RotatedFiles {
-    let credentials = [Rotated::Ca, Rotated::ServiceAccountKey];
-    let versions = credentials.map(|what| (Version::of(what, stored), Version::of(what, own)));
-    let proofs = versions.each_ref().map(|(stored, own)| is_own_newer(stored, own, is_retired));
-    let otherwise = proofs[0].or(proofs[1]).unwrap_or(is_own_later);
     let mut files = RotatedFiles::new();
-    for ((stored, own), proof) in versions.into_iter().zip(proofs) {
-        // This is no proof, because Xebec 0.5 leaves no trace of a service-account key whose rotation was reverted and finished.
-        let has_begun_later = is_own_later && own.rotates_away_from(&stored);
-        let keeps_own = !own.keys()[0].is_empty() && proof.unwrap_or(otherwise || has_begun_later);
+    for (stored, own) in versions(stored, own) {
+        let keeps_own = !own.keys()[0].is_empty() && is_own_newer(&stored, &own, is_retired).unwrap_or(is_own_later);
         files.extend(if keeps_own { own.files } else { stored.files });
     }
     files
+}
+
+/// Returns the file name of a key for which [`newest`] could choose a revoked version: the two versions are unrelated, or the master has
+/// lost its own, which was not the stored one.
+pub fn conflicting_key(
+    stored: &RotatedFiles,
+    own: &RotatedFiles,
+    is_retired: &dyn Fn(&str) -> bool,
+) -> Option<&'static str> {
+    versions(stored, own).into_iter().find_map(|(stored, own)| {
+        let (key, public) = if own.what == Rotated::Ca { (CA_KEY, CA) } else { (TOKEN_KEY, TOKEN_PUBLIC_KEYS) };
+        let is_lost = own.text(key).is_empty();
+        let conflicts = match is_own_newer(&stored, &own, is_retired) {
+            Some(true) => is_lost,
+            Some(false) => own.has_retired(&stored),
+            None if is_lost => !stored.text(public).contains(own.text(public)),
+            None => !own.keys().contains(&stored.text(key)) && !stored.keys().contains(&own.text(key)),
+        };
+        conflicts.then_some(key)
+    })
+}
+
+/// Returns whether the certificate `pem` expires after `other`, or false if either cannot be read. Only its end dates a CA, because
+/// all begin in 1970.
+pub fn expires_after(pem: &[u8], other: &[u8]) -> bool {
+    let end = |pem: &[u8]| {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(pem).ok()?;
+        let certificate = pem.parse_x509().ok()?;
+        Some(certificate.validity().not_after.timestamp())
+    };
+    end(pem).zip(end(other)).is_some_and(|(one, other)| one > other)
+}
+
+fn versions(stored: &RotatedFiles, own: &RotatedFiles) -> [(Version, Version); 2] {
+    [Rotated::Ca, Rotated::ServiceAccountKey].map(|what| (Version::of(what, stored), Version::of(what, own)))
 }
 
 /// Returns `None` if nothing proves which version is newer.

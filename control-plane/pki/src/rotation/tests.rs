@@ -175,6 +175,33 @@ fn masters_rotation_in_progress_survives_a_snapshot_that_has_rotated_the_other_c
 }
 
 #[test]
+fn keys_conflict_if_they_are_unrelated_or_the_newer_one_is_lost() {
+    use RotationStep::{Begin, Finish};
+    let first = first_files();
+    for (what, key) in [(Rotated::Ca, CA_KEY), (Rotated::ServiceAccountKey, TOKEN_KEY)] {
+        let begun = after_steps(&first, what, &[Begin]);
+        let (one, other) = (after_steps(&begun, what, &[Finish]), after_steps(&first, what, &[Begin, Finish]));
+        let mut lost = one.clone();
+        lost.remove(key);
+        for (stored, own) in [(&first, &first), (&first, &begun), (&first, &one), (&one, &first), (&one, &lost)] {
+            assert_eq!(conflicting_key(stored, own, &|_| false), None, "{what:?}");
+        }
+        for (stored, own) in [(&one, &other), (&first, &lost), (&other, &lost)] {
+            assert_eq!(conflicting_key(stored, own, &|_| false), Some(key));
+        }
+    }
+}
+
+#[test]
+fn newer_ca_does_not_decide_for_the_service_account_key() {
+    let first = first_files();
+    let own = after_steps(&first, Rotated::Ca, &[RotationStep::Begin, RotationStep::Finish]);
+    let mut stored = first;
+    stored.insert(TOKEN_KEY.to_owned(), "rotated without a trace".to_owned());
+    assert_eq!(newest(&stored, &own, false, &|_| false)[TOKEN_KEY], stored[TOKEN_KEY]);
+}
+
+#[test]
 fn reissuing_replaces_leaf_certificates_and_keeps_the_cas() {
     let directory = tempfile::tempdir().expect("directory");
     let pki = pki(directory.path());

@@ -146,6 +146,11 @@ fn second_restore_is_refused_if_it_would_keep_a_replaced_ca_and_its_advice_works
     let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
     let [server, aside] = ["server", "aside"].map(|name| master.data_dir().join(name));
     on(&master, &["snapshot", "save", &earlier])?;
+    // Certificates are dated in whole seconds.
+    eventually("the first CA is a second old", WAIT_TIMEOUT, || {
+        ensure!(fs::metadata(server.join("tls/front-proxy-ca.crt"))?.modified()?.elapsed()?.as_millis() > 1100);
+        Ok(())
+    })?;
     replace_front_proxy_ca(&mut master)?;
     let newest = keys(&master)?;
     on(&master, &["snapshot", "save", &later])?;
@@ -157,6 +162,12 @@ fn second_restore_is_refused_if_it_would_keep_a_replaced_ca_and_its_advice_works
     master.kill()?;
     let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
     contains(&rejection, "nothing was restored: the snapshot has other CAs")?;
+
+    start(&mut master)?;
+    xebec(&master.kubeconfig(), &["certificate", "rotate-service-account-key"])?;
+    master.kill()?;
+    let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
+    contains(&rejection, "disagree about tls/front-proxy-ca.crt")?;
 
     fs::rename(&server, &aside)?;
     on(&master, &["cluster", "restore", &later, "--token", fs::read_to_string(aside.join("token"))?.trim()])?;
