@@ -43,7 +43,7 @@ pub fn reference(file: &str) -> ObjectReference {
 
 /// Watches the add-ons' Secrets and publishes them to `stored`. Returns only if Secrets cannot be watched.
 pub async fn watch(client: &Client, stored: watch::Sender<Option<Addons>>) {
-    let Ok(mut events) = client.backend().watch("", "secrets") else {
+    let Ok(mut events) = client.backend().watch_namespace("", "secrets", NAMESPACE) else {
         return;
     };
     let (mut addons, mut is_synced) = (Addons::new(), false);

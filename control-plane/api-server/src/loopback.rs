@@ -24,7 +24,8 @@ use crate::endpoints::body::RequestBody;
 use crate::handlers::Core;
 use crate::proxy::succeeded;
 use crate::storage::cache::{Caches, Change, EventType, KindCache, Watch};
-use crate::storage::scope::Scope;
+use crate::storage::scope::{Keys, ReadRevision, Scope};
+use crate::storage::selection::Selection;
 
 /// Passes in-process calls to the API server. It is empty until the server has started.
 #[derive(Default)]
@@ -121,6 +122,15 @@ impl Backend for Loopback {
 
     fn watch_namespace(&self, group: &str, plural: &str, namespace: &str) -> Result<WatchStream, Status> {
         self.watch_scope(group, plural, Scope::in_namespace(namespace))
+    }
+
+    fn watch_matching(&self, group: &str, plural: &str, fields: &str) -> Result<WatchStream, Status> {
+        let selection = match self.core()?.registry.preferred(group, plural) {
+            Some(resource) => Selection::new(&resource.kind, "", fields)?,
+            // An aggregated API may serve it.
+            None => Selection::everything(),
+        };
+        self.watch_scope(group, plural, Scope::new("", Keys::in_namespace(""), selection, ReadRevision::Any))
     }
 
     fn watch_metadata(

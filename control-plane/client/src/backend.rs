@@ -104,6 +104,11 @@ pub trait Backend: Send + Sync + 'static {
         self.watch(group, plural)
     }
 
+    /// Starts a watch like [`Backend::watch`], but the watch may leave out the objects that do not match the field selector `_fields`.
+    fn watch_matching(&self, group: &str, plural: &str, _fields: &str) -> Result<WatchStream, Status> {
+        self.watch(group, plural)
+    }
+
     /// Starts a watch like [`Backend::watch`], but the watch may leave out updates that change none of the `metadata` fields that are named
     /// in `_members`.
     fn watch_metadata(

@@ -1,8 +1,9 @@
 //! Tests that no stored data is lost by operations that read or write only a part of an object, such as a binding, an eviction or a status
 //! update.
 
-use api_client::{Client, Informers, ObjectKey, User, Verb};
+use api_client::{Client, Informers, ObjectKey, RawEvent, User, Verb};
 use api_server::MemoryStore;
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
@@ -52,6 +53,26 @@ async fn updating_an_informers_copy_without_managed_fields_keeps_the_stored_mana
     let owners = &now["metadata"]["managedFields"];
     assert_eq!(owners[0]["manager"], "first");
     assert_eq!(owners[1]["fieldsV1"], json!({"f:immutable": {}}));
+}
+
+#[tokio::test]
+async fn in_process_watch_receives_only_the_secrets_that_match_its_field_selector() {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    let server = start().await;
+    let watch = server.api.backend().watch_matching("", "secrets", "type=example.com/wanted");
+    let mut watch = watch.expect("a watch");
+    assert!(matches!(watch.next().await, Some(RawEvent::Synced)));
+    let data = json!({"large": "QUFB".repeat(30_000)});
+    for name in ["other", "wanted"] {
+        let secret = json!({"metadata": {"name": name}, "type": format!("example.com/{name}"), "data": data});
+        server.post(SECRETS, &secret).await.expect("create");
+    }
+    let Some(RawEvent::Applied { json }) = watch.next().await else {
+        panic!("the creation was not reported");
+    };
+    let seen: serde_json::Value = serde_json::from_slice(&json).expect("JSON");
+    assert_eq!(seen["metadata"]["name"], "wanted");
+    assert_eq!(seen["data"], data);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use crate::panics::Panics;
 
 const FIX: &str = "it is retried automatically; if this lasts, report the bug with the log";
 
-/// An informer's filter: the path of an immutable field, and the value that objects must have there.
+/// An informer's filter: the path of an immutable field that field selectors support, and the value that objects must have there.
 pub(super) type Filter = (&'static [&'static str], &'static str);
 
 pub(super) const NAMESPACE: &[&str] = &["metadata", "namespace"];

@@ -45,7 +45,10 @@ impl<K: Kind> Informer<K> {
     async fn watch(self, backend: Arc<dyn Backend>, only: Option<Filter>) -> Result<(), Status> {
         let mut stream = match only {
             Some((NAMESPACE, namespace)) => backend.watch_namespace(K::GROUP, K::URL_PATH_SEGMENT, namespace)?,
-            _ => backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?,
+            Some((path, value)) => {
+                backend.watch_matching(K::GROUP, K::URL_PATH_SEGMENT, &format!("{}={value}", path.join(".")))?
+            }
+            None => backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?,
         };
         // Keys that a restarted stream has not confirmed yet.
         let mut unconfirmed = self.store().keys();

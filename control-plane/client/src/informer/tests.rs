@@ -21,17 +21,21 @@ async fn informer_callbacks_are_dropped_when_the_watches_stop() {
     assert!(known.upgrade().is_none());
 }
 
-/// A backend that sends two pods to a watch of one namespace, only one of which is in it, and nothing to a watch of all namespaces.
-struct ByNamespace;
+/// A backend that sends two pods named `a` in two namespaces to a watch of one namespace or of that name, and nothing to any other watch.
+struct NarrowWatches;
 
 #[dyn_async::dyn_async]
-impl Backend for ByNamespace {
+impl Backend for NarrowWatches {
     async fn call(&self, _: Call) -> Result<bytes::Bytes, Status> {
         Err(Status::no_such_path())
     }
 
     fn watch(&self, _: &str, _: &str) -> Result<WatchStream, Status> {
         Ok(stream::iter([RawEvent::Synced]).chain(stream::pending()).boxed())
+    }
+
+    fn watch_matching(&self, _: &str, _: &str, fields: &str) -> Result<WatchStream, Status> {
+        if fields == "metadata.name=a" { self.watch_namespace("", "", "ns") } else { self.watch("", "") }
     }
 
     fn watch_namespace(&self, _: &str, _: &str, namespace: &str) -> Result<WatchStream, Status> {
@@ -43,10 +47,18 @@ impl Backend for ByNamespace {
 
 #[tokio::test]
 async fn informer_of_a_namespace_watches_and_keeps_only_that_namespace() {
-    let informers = Informers::new(Arc::new(ByNamespace));
+    let informers = Informers::new(Arc::new(NarrowWatches));
     let pods = informers.in_namespace::<Pod>("ns");
     informers.wait_synced().await;
     assert_eq!((pods.list_namespace("ns").len(), pods.list_namespace("other").len()), (1, 0));
+}
+
+#[tokio::test]
+async fn informer_passes_its_filter_to_the_watch_as_a_field_selector() {
+    let informers = Informers::new(Arc::new(NarrowWatches));
+    let pods = informers.named::<Pod>("a");
+    informers.wait_synced().await;
+    assert_eq!(pods.list().len(), 2);
 }
 
 struct Name(String);

@@ -157,6 +157,10 @@ impl Backend for Recorded {
         self.backend.watch(group, plural)
     }
 
+    fn watch_matching(&self, group: &str, plural: &str, fields: &str) -> Result<WatchStream, Status> {
+        self.backend.watch_matching(group, plural, fields)
+    }
+
     fn watch_metadata(
         &self,
         group: &str,
