@@ -56,12 +56,21 @@ pub struct OperatorArgs {
     /// Only print the steps of the seed.
     #[arg(long)]
     dry_run: bool,
+    /// Run only this fixed sequence.
+    #[arg(long, value_enum, conflicts_with_all = ["seed", "steps"])]
+    detour: Option<plan::Detour>,
+}
+
+impl OperatorArgs {
+    fn plan(&self, seed: u64) -> Vec<Step> {
+        self.detour.map_or_else(|| plan::draw(seed, self.steps), plan::Detour::alone)
+    }
 }
 
 pub fn run(args: &OperatorArgs) -> Result<()> {
     let mut seed = args.seed.unwrap_or_else(|| Timestamp::now().as_millisecond().unsigned_abs());
     if args.dry_run {
-        for step in plan::draw(seed, args.steps) {
+        for step in args.plan(seed) {
             println!("{step}");
         }
         return Ok(());
@@ -87,7 +96,7 @@ pub fn run(args: &OperatorArgs) -> Result<()> {
 }
 
 fn run_seed(args: &OperatorArgs, seed: u64, programs: &Path) -> Result<()> {
-    let steps = plan::draw(seed, args.steps);
+    let steps = args.plan(seed);
     let machines = steps.iter().map(Step::machines_needed).max().context("--steps must be at least 1")?;
     let site = Site::boot(programs, machines, Duration::from_secs(args.timeout_seconds))?;
     let mut operator = Operator { state: observe::all(&site)?, site, memory: Memory::default(), rule: args.rule };

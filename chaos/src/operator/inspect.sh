@@ -20,6 +20,12 @@ volumes_and_snapshots() {
 
 keys() { find $data/server -regex '.*/[cs]a\(-[a-z]*\)?\.key' -exec md5sum {} + 2>/dev/null | sed -E 's/(\S+).*/"\1"/' | paste -sd ,; }
 
+# Each of the operator's pods ends in `sleep 1d`, and has its name as its host name.
+duplicate_pods() {
+    grep -lsxz 1d /proc/[0-9]*/cmdline | sed 's/cmdline$/environ/' | xargs -r grep -hsz ^HOSTNAME= | tr '\0' '\n' |
+        cut -d = -f 2 | sort | uniq -d | paste -sd ' '
+}
+
 role='' invocation='' pid=0 is_impaired=false
 for one in server agent witness; do
     [ ! -L /etc/systemd/system/multi-user.target.wants/xebec-$one.service ] || role+=$one
@@ -38,6 +44,7 @@ cat <<END
     "installed_build": "$(build /usr/local/bin/xebec)",
     "previous_build": "$(build /usr/local/bin/xebec.previous)",
     "is_impaired": $is_impaired,
+    "duplicate_pods": "$(duplicate_pods)",
     "files": $(md5sum /etc/xebec/{server,agent,witness}.yaml 2>/dev/null | object),
     "data": $(volumes_and_snapshots | object),
     "keys": [$(keys)]

@@ -21,6 +21,8 @@ pub struct Memory {
     pub max_pods: BTreeMap<usize, u64>,
     /// The credentials that each master knows to be revoked.
     pub revoked: BTreeSet<(usize, CredentialId)>,
+    /// The credentials that each master knew to be revoked at its last snapshot.
+    pub revoked_at_snapshot: BTreeMap<usize, Vec<CredentialId>>,
 }
 
 /// Returns whether a step asks to replace what the API of `machine` shows.
@@ -41,6 +43,8 @@ impl Memory {
         self.views.retain(|machine, _| !replaces_objects(step, *machine));
         self.views.extend(transition.machines().filter_map(|(machine, _, after)| Some((machine, after.view.clone()?))));
         if step.action == Action::Snapshot && transition.succeeded() {
+            let revoked = self.revoked.iter().filter(|(machine, _)| *machine == step.machine);
+            self.revoked_at_snapshot.insert(step.machine, revoked.map(|(_, id)| *id).collect());
             self.snapshots.remove(&step.machine);
             self.snapshots.extend(transition.target().1.view.clone().map(|view| (step.machine, view)));
         }

@@ -1,6 +1,7 @@
 //! Draws the steps of a seed. It strings procedures together and adds slips to them, because steps that are drawn one by one would hardly
 //! ever reach a state such as a restore after a finished rotation. It does not know how a step has ended.
 
+use clap::ValueEnum;
 use testbed::Random;
 
 use super::step::{Action, Credential, Damage, Flags, Mistake, Role, Step, Token};
@@ -19,6 +20,58 @@ const FAULTS: [Action; 5] = [
 const PROCEDURES: [fn(&mut Random) -> Vec<Step>; 9] =
     [join, join, join_from_another_cluster, configure, remove, rotate_and_restore, recover, upgrade, undo];
 
+/// Detours begin only after this many steps, so that the short sequences which tests and the manual name by their seeds have none.
+const STEPS_WITHOUT_DETOURS: usize = 13;
+
+/// A fixed sequence, which is drawn between procedures and can also run alone.
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Detour {
+    RestoreTwice,
+    LoseKeyFiles,
+    ChangeDataDir,
+    JoinStoppedMaster,
+}
+
+impl Detour {
+    /// Returns the steps for new machines.
+    pub fn alone(self) -> Vec<Step> {
+        [vec![Action::Found.on(FIRST)], self.steps(1)].concat()
+    }
+
+    fn steps(self, other: usize) -> Vec<Step> {
+        let join = |role| Action::Join { role, master: FIRST, token: Token::PreShared }.on(other);
+        let replace = |kind| all_on(FIRST, [Action::Rotate(kind), Action::Revoke(kind)]);
+        let restore = || Action::Restore { of: FIRST };
+        match self {
+            Self::RestoreTwice => {
+                let copy =
+                    vec![Action::Snapshot.on(FIRST), restore().on(other), Action::Install(Flags::None).on(other)];
+                [copy.clone(), replace(Credential::ServiceAccountToken), copy].concat()
+            }
+            Self::LoseKeyFiles => {
+                let lose = |file| all_on(FIRST, [Action::Damage(file), restore()]);
+                let saved = vec![Action::Snapshot.on(FIRST)];
+                [saved, replace(Credential::ServiceAccountToken), lose(Damage::TokenFile), lose(Damage::SigningKey)]
+                    .concat()
+            }
+            Self::ChangeDataDir => vec![
+                join(Role::Agent),
+                Action::Deploy { node: other }.on(FIRST),
+                Action::ChangeDataDir { moves_data: false }.on(other),
+                Action::ChangeDataDir { moves_data: true }.on(other),
+            ],
+            Self::JoinStoppedMaster => {
+                vec![
+                    join(Role::Agent),
+                    Action::Damage(Damage::Stop).on(FIRST),
+                    join(Role::Server),
+                    Action::Repair.on(FIRST),
+                ]
+            }
+        }
+    }
+}
+
 /// Returns the first `length` steps of a seed.
 pub fn draw(seed: u64, length: usize) -> Vec<Step> {
     let random = &mut Random::new(seed);
@@ -27,6 +80,10 @@ pub fn draw(seed: u64, length: usize) -> Vec<Step> {
         let mut procedures = PROCEDURES;
         random.shuffle(&mut procedures);
         for procedure in procedures {
+            if steps.len() >= STEPS_WITHOUT_DETOURS && random.percent(30) {
+                let detour = *random.pick(Detour::value_variants());
+                steps.extend(detour.steps(other_machine(random)));
+            }
             let mut drawn = procedure(random);
             while random.percent(45) {
                 slip(&mut drawn, random);

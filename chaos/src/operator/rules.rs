@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::memory::{Memory, PRE_SHARED, replaces_objects};
 use super::state::{Exit, Machine, Transition};
-use super::step::{Action, Token, name};
+use super::step::{Action, Damage, Role, Token, name};
 
 /// Returns the number of each rule that does not hold, with the reason.
 pub fn violations(transition: &Transition, memory: &Memory) -> Vec<(u8, anyhow::Error)> {
@@ -23,6 +23,8 @@ pub fn violations(transition: &Transition, memory: &Memory) -> Vec<(u8, anyhow::
         (1, failure_names_its_changes(transition)),
         (rule_of_losses, losses_are_named(transition)),
         (rule_of_losses, writes_are_kept(transition, memory)),
+        (1, agent_outlasts_join_to_stopped_master(transition, memory)),
+        (2, no_pod_runs_twice(transition)),
         (3, revoked_stays_revoked(transition, memory)),
         (3, keys_are_kept(transition)),
         (4, undo_spares_claims_and_revives_nothing(transition)),
@@ -47,6 +49,24 @@ fn failure_names_its_changes(transition: &Transition) -> Result<()> {
         ensure!(is_named || before.installed_build == after.installed_build, "the binary of {name} has changed");
         let has_stopped = machine == transition.step.machine && before.view.is_some() && !after.runs();
         ensure!(is_named || !has_stopped, "{name} has stopped");
+    }
+    Ok(())
+}
+
+fn agent_outlasts_join_to_stopped_master(transition: &Transition, memory: &Memory) -> Result<()> {
+    let (before, after) = transition.target();
+    if let Action::Join { role: Role::Server, master, .. } = transition.step.action
+        && memory.last_success == Some(Action::Damage(Damage::Stop).on(master))
+        && before.role == Role::Agent.name()
+    {
+        ensure!(after.runs() || !before.runs(), "the node is left without an agent");
+    }
+    Ok(())
+}
+
+fn no_pod_runs_twice(transition: &Transition) -> Result<()> {
+    for (machine, _, after) in transition.machines() {
+        ensure!(after.duplicate_pods.is_empty(), "{} runs {} twice", name(machine), after.duplicate_pods);
     }
     Ok(())
 }
@@ -79,6 +99,13 @@ fn revoked_stays_revoked(transition: &Transition, memory: &Memory) -> Result<()>
         for id in after.accepted() {
             ensure!(!memory.revoked.contains(&(machine, id)), "{} accepts a revoked {:?}", name(machine), id.0);
         }
+    }
+    if let Action::Restore { of } = transition.step.action
+        && transition.succeeded()
+        && let Some(revoked) = memory.revoked_at_snapshot.get(&of)
+    {
+        let is_revived = transition.target().1.accepted().any(|id| revoked.contains(&id));
+        ensure!(!is_revived, "a credential is accepted that was revoked before the snapshot");
     }
     if let Action::Join { master, token: Token::PreShared, .. } = transition.step.action
         && memory.revoked.contains(&(master, PRE_SHARED))

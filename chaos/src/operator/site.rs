@@ -106,6 +106,7 @@ impl Site {
             Action::Install(Flags::Config) => "install_again --config /usr/local/share/more.yaml".into(),
             Action::Install(Flags::NoStart) => "install_again --no-start".into(),
             Action::Edit(pods) => format!("edit {pods}"),
+            Action::ChangeDataDir { moves_data } => format!("change_data_dir {moves_data}"),
             Action::Uninstall => "xebec uninstall".into(),
             Action::Purge => "xebec uninstall --purge".into(),
             Action::DeclinePurge => "decline xebec uninstall --purge".into(),

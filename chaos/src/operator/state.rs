@@ -23,6 +23,8 @@ pub struct Machine {
     pub previous_build: String,
     /// Whether the machine is unplugged, or has a typo in its configuration.
     pub is_impaired: bool,
+    /// The names of the pods that run more than once on this machine.
+    pub duplicate_pods: String,
     /// The checksums of the configuration files, by path.
     pub files: BTreeMap<String, String>,
     /// The content of each volume and the size of each snapshot, by name.

@@ -23,6 +23,10 @@ pub enum Action {
     Install(Flags),
     /// Writes `max-pods` to the configuration file.
     Edit(u64),
+    /// Installs a node that runs pods with another `--data-dir` and without a halt, and then returns to the usual directory.
+    ChangeDataDir {
+        moves_data: bool,
+    },
     Uninstall,
     Purge,
     /// Runs a purge at a terminal, and answers no.
@@ -57,7 +61,7 @@ pub enum Action {
     Damage(Damage),
     Unplug,
     PowerCycle,
-    /// Ends all damage but that of the datastore, and starts the service.
+    /// Ends all damage but the loss of files, and starts the service.
     Repair,
     /// Runs a recommended command that is none of the other actions.
     Run(String),
@@ -110,6 +114,10 @@ pub enum Damage {
     Stop,
     /// A file of the datastore is lost.
     Datastore,
+    /// The file `token` is lost.
+    TokenFile,
+    /// The file `sa.key` is lost.
+    SigningKey,
     /// The configuration file gets an unknown key.
     Typo,
     /// The installed build fails at every start.

@@ -19,6 +19,23 @@ edit() {
     [ $role = witness ] || echo "max-pods: $1" >>$config
 }
 
+change_data_dir() { # change_data_dir MOVES_DATA
+    local usual=/var/lib/xebec other=/var/lib/xebec-$SRANDOM
+    systemctl is-active $unit
+    grep -qsxz 1d /proc/[0-9]*/cmdline
+    cp $config usual.yaml
+    systemctl stop $unit
+    if $1; then mv $usual $other; fi
+    if install_again --data-dir $other; then
+        # Second copies of the pods get this long to start, and outlast the service.
+        sleep 20
+        systemctl stop $unit
+        cp usual.yaml $config
+    fi
+    if $1; then mv -T $other $usual; fi
+    wait_for_start
+}
+
 snapshot() {
     xebec snapshot save
     local saved=("$server"/snapshots/on-demand-*)
@@ -129,6 +146,8 @@ damage() {
     case $1 in
     Stop) return ;;
     Datastore) rm -f /var/lib/xebec/$role/store/store.json ;;
+    TokenFile) rm -f $server/token ;;
+    SigningKey) rm -f $server/tls/sa.key ;;
     Typo) echo 'typo: true' >>$config ;;
     Build) tail -n 1 /usr/local/bin/xebec >failing-build ;;
     esac

@@ -86,3 +86,9 @@ fn rollback_must_not_refuse_a_master_that_is_down() {
     assert!(check(&[fail(), (Action::RollBack.on(0), Ok(""), back)]).is_empty());
     assert_eq!(check(&[fail(), (Action::RollBack.on(0), Err(""), down())]), [5]);
 }
+
+#[test]
+fn no_step_may_leave_a_pod_running_twice() {
+    let doubled = Machine { duplicate_pods: "db-1".into(), ..master() };
+    assert_eq!(check(&[(Action::Status.on(0), Ok(""), doubled)]), [2]);
+}
