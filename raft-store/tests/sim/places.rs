@@ -72,6 +72,64 @@ pub fn relocate(world: &mut World) {
     world.require("the former process ends", |world| world.hosts[at].retired);
 }
 
+/// Restarts a member with an address at which nothing listens. Back at its old address, it must complete a majority.
+pub fn dead_address(world: &mut World) {
+    if !world.may_move {
+        return;
+    }
+    let voters = world.calm();
+    let at = voters[0];
+    world.switch_off(at);
+    world.change_address(at);
+    world.hosts[at].config.listen_peer_urls = vec![url(at, 10_000)];
+    world.switch_on(at);
+    world.pass(8_000);
+    if let Some(spare) = voters.get(2) {
+        world.switch_off(*spare);
+    }
+    return_to_first_address(world, at);
+}
+
+/// Runs [`dead_address`] with two voters and no witness.
+pub fn dead_address_of_two(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    world.require_steady_progress(observer);
+    let id = world.member_id(at);
+    let removed = world.call(observer, |store| async move { store.member_remove(id).await });
+    world.await_response(&removed, 15_000).expect("a response").expect("it is removed");
+    world.require("the removed member ends", |world| world.hosts[at].retired);
+    dead_address(world);
+}
+
+/// Moves one member while another has lost its log. At the latest when the move is reverted, both must serve again.
+pub fn move_during_repair(world: &mut World) {
+    if !world.may_move {
+        return;
+    }
+    let voters = world.settled_voters();
+    let (moved, damaged) = (voters[0], voters[1]);
+    world.switch_off(moved);
+    world.switch_off(damaged);
+    world.change_address(moved);
+    world.hosts[damaged].tampered = true;
+    world.delete_segments(damaged);
+    world.switch_on(moved);
+    world.switch_on(damaged);
+    let millis = world.random.random_range(500..8_000);
+    world.pass(millis);
+    return_to_first_address(world, moved);
+    world.require_progress(damaged);
+}
+
+fn return_to_first_address(world: &mut World, at: usize) {
+    world.switch_off(at);
+    let config = &mut world.hosts[at].config;
+    (config.peer_urls, config.listen_peer_urls) = (vec![url(at, 0)], vec![url(at, 0)]);
+    world.switch_on(at);
+    world.require_progress(at);
+    world.calm();
+}
+
 /// Checks that a process with damaged data does not wait forever for a repair when no leader will contact it: because it is a copy of a
 /// member, has moved to another address, or was removed from the cluster.
 ///

@@ -13,7 +13,7 @@ type Scenario = (&'static str, &'static [usize], fn(&mut World));
 /// The host of the witness, which each cluster of two gets.
 pub const WITNESS: usize = 2;
 
-const ALL: [Scenario; 22] = [
+const ALL: [Scenario; 25] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -33,6 +33,9 @@ const ALL: [Scenario; 22] = [
     ("stalled-beside-witness", &[2], bad_blocks::stalled_beside_witness),
     ("stalled-for-long", &[3], bad_blocks::stalled_for_long),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
+    ("dead-address-of-two", &[3], places::dead_address_of_two),
+    ("dead-address", &[3], places::dead_address),
+    ("move-during-repair", &[3], places::move_during_repair),
     ("latency", &[2], timing::latency),
     ("slow-disks", &[3], timing::slow_disks),
     ("transfer-backoff", &[3], timing::transfer_backoff),
