@@ -469,3 +469,27 @@ async fn reverted_crd_change_leaves_no_trace_in_objects_that_were_not_written_me
     let written = server.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.expect("patched");
     assert_eq!(written["spec"], created["spec"]);
 }
+
+#[tokio::test]
+async fn object_depends_only_on_what_is_stored_and_on_the_last_of_any_two_schemas() {
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    server.post(GADGETS, &gadget("a", json!({"extra": "x"}))).await.expect("created");
+    let text = json!({"type": "string"});
+    let schemas = [
+        (json!({"color": text}), json!({})),
+        (json!({"color": text, "extra": text}), json!({"extra": "x"})),
+        (json!({"color": {"type": "string", "default": "red"}}), json!({"color": "red"})),
+        (json!({"color": text, "size": {"type": "integer", "default": 5}}), json!({"size": 3})),
+    ];
+    for first in &schemas {
+        for (fields, expected) in schemas.iter().flat_map(|second| [first, second]) {
+            let mut crd = gadgets();
+            crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"] =
+                fields.clone();
+            server.merge(&format!("{CRDS}/gadgets.example.com"), &crd).await.expect("changed");
+            assert_eq!(server.get(&format!("{GADGETS}/a")).await.expect("an object")["spec"], *expected, "{fields}");
+            assert_eq!(server.get(GADGETS).await.expect("a list")["items"][0]["spec"], *expected, "{fields}");
+        }
+    }
+}

@@ -3,6 +3,7 @@
 use api_client::Verb;
 use api_machinery::{Kind, KindTable};
 use features::Features;
+use serde_json::{Value, json};
 
 use crate::server::start;
 
@@ -57,4 +58,34 @@ async fn each_kind_is_served_at_its_correct_url_paths_and_at_no_others() {
         kinds += 1;
     }
     assert!(kinds > 50, "the table has {kinds} kinds");
+}
+
+#[tokio::test]
+async fn delete_with_an_empty_segment_or_a_mistyped_option_is_rejected_for_each_kind() {
+    let server = start().await;
+    let mistyped = json!({"dryRun": "All", "gracePeriodSeconds": "1", "orphanDependents": "true", "propagationPolicy": 1, "preconditions": "u"});
+    let code = async |path: &str, options: &Value| server.delete(path, options).await.err().map(|status| status.code);
+    let kept = server.post("/api/v1/namespaces", &json!({"metadata": {"name": "services"}})).await.expect("created");
+    for kind in KindTable::of(Features::NEWEST).iter() {
+        for version in &kind.versions {
+            let (root, plural) = (root(kind, version), &kind.plural);
+            let place = if kind.namespaced { "namespaces/services/" } else { "" };
+            let all = format!("{root}/{place}{plural}");
+            for path in [
+                format!("{root}/namespaces//{plural}"),
+                format!("{root}/namespaces//{plural}/services"),
+                format!("{all}//services"),
+            ] {
+                assert_eq!(code(&path, &Value::Null).await, Some(400), "{path}");
+            }
+            for path in [format!("{all}/services"), all] {
+                let can_delete = code(&path, &json!({"dryRun": ["All"]})).await != Some(405);
+                for (name, value) in mistyped.as_object().expect("an object") {
+                    let expected = if can_delete { 400 } else { 405 };
+                    assert_eq!(code(&path, &json!({name: value})).await, Some(expected), "{path} {name}");
+                }
+            }
+        }
+    }
+    assert_eq!(server.get("/api/v1/namespaces/services").await.expect("kept"), kept);
 }

@@ -479,6 +479,28 @@ mod tests {
     }
 
     #[test]
+    fn no_update_deletes_a_ready_pod_beyond_max_unavailable() {
+        let states = ["old:ready", "old:unready", "old:failed", "old:deleting", "new:ready", "new:unready"];
+        for policy in ["Parallel", "OrderedReady"] {
+            for (limit, seconds) in [(1_usize, 0), (1, 60), (2, 0), (2, 60)] {
+                let mut set = set(3, policy, json!({"maxUnavailable": limit}));
+                set.spec.min_ready_seconds = Some(seconds);
+                for case in 0..states.len().pow(3) {
+                    let texts =
+                        [0, 1, 2].map(|at| format!("{at}:{}", states[case / states.len().pow(at) % states.len()]));
+                    let pods = Vec::from_iter(texts.iter().map(|text| pod(text)));
+                    let actions =
+                        plan(&set, &pods, &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST).expect("valid");
+                    let deleted =
+                        actions.iter().filter(|action| matches!(action, Action::Delete(pod) if is_ready(pod)));
+                    let down = pods.iter().filter(|pod| !is_ready(pod)).count();
+                    assert!(deleted.count() <= limit.saturating_sub(down), "{policy} {limit} {seconds} {texts:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn after_a_failed_pod_creation_a_stateful_set_continues_only_with_a_parallel_scale_down() {
         let follows = |policy, text| {
             follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)), Features::NEWEST)
