@@ -22,7 +22,7 @@ keys() { find $data/server -regex '.*/[cs]a\(-[a-z]*\)?\.key' -exec md5sum {} + 
 
 # Each of the operator's pods ends in `sleep 1d`, and has its name as its host name.
 duplicate_pods() {
-    grep -lsxz 1d /proc/[0-9]*/cmdline | sed 's/cmdline$/environ/' | xargs -r grep -hsz ^HOSTNAME= | tr '\0' '\n' |
+    grep -lsxz '1[d]' /proc/[0-9]*/cmdline | sed 's/cmdline$/environ/' | xargs -r grep -hsz ^HOSTNAME= | tr '\0' '\n' |
         cut -d = -f 2 | sort | uniq -d | paste -sd ' '
 }
 

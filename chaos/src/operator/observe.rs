@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 
 use super::site::Site;
 use super::state::{Machine, Node, View};
+use super::step::Credential;
 use crate::cluster::Api;
 
 /// Only a whole view times out, so that a slow response is never taken for a rejection.
@@ -34,7 +35,12 @@ async fn view(site: &Site, machine: usize) -> Result<View> {
     let mut accepted = BTreeSet::new();
     for (id, held) in &site.credentials {
         let config = Kubeconfig { client: held.client.clone(), token: held.token.clone(), ..admin.clone() };
-        if get(&mut Api::new(config), "/api").await.is_ok() {
+        let is_accepted = if id.0 == Credential::InternalCa {
+            site.internal_cas(machine)?.contains(&held.ca_pem)
+        } else {
+            get(&mut Api::new(config), "/api").await.is_ok()
+        };
+        if is_accepted {
             accepted.insert(*id);
         }
     }

@@ -42,17 +42,24 @@ impl Detour {
         let join = |role| Action::Join { role, master: FIRST, token: Token::PreShared }.on(other);
         let replace = |kind| all_on(FIRST, [Action::Rotate(kind), Action::Revoke(kind)]);
         let restore = || Action::Restore { of: FIRST };
+        let new_cas = vec![Action::Revoke(Credential::InternalCa).on(FIRST)];
         match self {
             Self::RestoreTwice => {
-                let copy =
-                    vec![Action::Snapshot.on(FIRST), restore().on(other), Action::Install(Flags::None).on(other)];
-                [copy.clone(), replace(Credential::ServiceAccountToken), copy].concat()
+                let copy = [Action::Snapshot.on(FIRST), restore().on(other), Action::Install(Flags::None).on(other)];
+                let again = &copy[..2];
+                [&copy[..], &replace(Credential::ServiceAccountToken)[..], again, &new_cas[..], again].concat()
             }
             Self::LoseKeyFiles => {
                 let lose = |file| all_on(FIRST, [Action::Damage(file), restore()]);
                 let saved = vec![Action::Snapshot.on(FIRST)];
-                [saved, replace(Credential::ServiceAccountToken), lose(Damage::TokenFile), lose(Damage::SigningKey)]
-                    .concat()
+                [
+                    saved,
+                    new_cas,
+                    replace(Credential::ServiceAccountToken),
+                    lose(Damage::TokenFile),
+                    lose(Damage::SigningKey),
+                ]
+                .concat()
             }
             Self::ChangeDataDir => vec![
                 join(Role::Agent),

@@ -52,6 +52,15 @@ impl Site {
         Ok(Kubeconfig { host: machine.host.address.to_string(), ..config })
     }
 
+    /// Returns the certificates of a master's CAs for the store and the front proxy.
+    pub fn internal_cas(&self, machine: usize) -> Result<Vec<Vec<u8>>> {
+        let read = |ca: &str| {
+            let file = format!("/var/lib/xebec/server/tls/{ca}-ca.crt");
+            std::fs::read(self.machines[machine].path(&file)).with_context(|| format!("failed to read {file}"))
+        };
+        ["etcd/peer", "etcd/server", "front-proxy"].into_iter().map(read).collect()
+    }
+
     /// Gets a credential from a master for each kind of which it has `accepted` none.
     pub fn issue_credentials(&mut self, machine: usize, accepted: &BTreeSet<CredentialId>) -> Result<()> {
         let admin = self.admin(machine)?;
@@ -67,6 +76,12 @@ impl Site {
                 continue;
             };
             self.credentials.insert((kind, self.credentials.len()), config);
+        }
+        if accepted.iter().all(|id| id.0 != Credential::InternalCa) {
+            for ca_pem in self.internal_cas(machine)? {
+                let id = (Credential::InternalCa, self.credentials.len());
+                self.credentials.insert(id, Kubeconfig { ca_pem, ..admin.clone() });
+            }
         }
         Ok(())
     }

@@ -97,6 +97,8 @@ pub enum Credential {
     ServiceAccountToken,
     JoinToken,
     PreSharedToken,
+    /// A CA of the store or of the front proxy. A master accepts it while it serves with that certificate in its files.
+    InternalCa,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +152,7 @@ impl Action {
 
     /// Returns whether the operator first gets a credential of each kind, so that a snapshot has them and a rotation outdates them.
     pub fn needs_credentials(&self) -> bool {
-        matches!(self, Self::Snapshot | Self::Rotate(_) | Self::Revoke(Credential::JoinToken))
+        matches!(self, Self::Snapshot | Self::Rotate(_) | Self::Revoke(Credential::JoinToken | Credential::InternalCa))
     }
 }
 

@@ -29,9 +29,9 @@ change_data_dir() { # change_data_dir MOVES_DATA
     if install_again --data-dir $other; then
         # Second copies of the pods get this long to start, and outlast the service.
         sleep 20
-        systemctl stop $unit
-        cp usual.yaml $config
     fi
+    systemctl stop $unit
+    cp usual.yaml $config
     if $1; then mv -T $other $usual; fi
     wait_for_start
 }
@@ -74,6 +74,11 @@ revoke() {
     case $1 in
     JoinToken) xebec token list | awk '/held/ { print $1 }' | xargs -n 1 xebec token delete ;;
     PreSharedToken) xebec token rotate --new-token "$(cat /proc/sys/kernel/random/uuid)" ;;
+    InternalCa)
+        xebec cluster reset
+        rm $server/tls/{etcd/peer,etcd/server,front-proxy}-ca.*
+        systemctl restart $unit
+        ;;
     *) rotate "$1" --finish ;;
     esac
 }
@@ -146,8 +151,9 @@ damage() {
     case $1 in
     Stop) return ;;
     Datastore) rm -f /var/lib/xebec/$role/store/store.json ;;
-    TokenFile) rm -f $server/token ;;
-    SigningKey) rm -f $server/tls/sa.key ;;
+    # A start could write these files again before the next step.
+    TokenFile) rm -f $server/token && return ;;
+    SigningKey) rm -f $server/tls/sa.key && return ;;
     Typo) echo 'typo: true' >>$config ;;
     Build) tail -n 1 /usr/local/bin/xebec >failing-build ;;
     esac
