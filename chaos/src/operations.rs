@@ -6,7 +6,9 @@
 //! be seen in the data directories.
 
 mod application;
+mod etcd;
 mod hashes;
+mod heartbeats;
 mod inventory;
 mod ledger;
 mod perform;

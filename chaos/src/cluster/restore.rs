@@ -1,6 +1,7 @@
 //! Saves snapshots of the test cluster, and restores, resets and copies it, while its nodes keep running. It uses the commands that
 //! docs/backups.md describes.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -62,20 +63,35 @@ impl Cluster {
         Ok(format!("--continuous-backup-dir={}", folder.display()))
     }
 
+    /// Returns the cluster ids of the datastores that have a snapshot in the continuous backup. Each begins its timeline with one.
+    pub fn backup_writers(&self) -> Result<BTreeSet<String>> {
+        let mut ids = BTreeSet::new();
+        for entry in std::fs::read_dir(self.folder().join("backup/continuous/snapshots"))? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            ids.extend(name.strip_suffix(".snapshot").and_then(|stem| stem.split('_').nth(1)).map(str::to_owned));
+        }
+        Ok(ids)
+    }
+
     pub fn server_token_flag(&self) -> Result<String> {
         let token = std::fs::read_to_string(self.members[0].data().join("server/token"))?;
         Ok(format!("--token={}", token.trim()))
     }
 
     /// Restores a snapshot and starts it as a copy of the cluster, on a master with a name and an address that no existing master has.
-    /// Returns the number of the copy's host, and its process.
-    pub async fn start_copy(&self, snapshot: &Path) -> Result<(usize, Member)> {
+    /// `commands` are the subcommands of `xebec cluster` that run first. Returns the number of the copy's host, and its process.
+    pub async fn start_copy(&self, snapshot: &Path, commands: &[&str]) -> Result<(usize, Member)> {
         let (host, program) = (self.agent_host(self.agents.len()), self.program(&self.members[0]));
         let mut copy = Member::new("copy".to_owned(), std::path::absolute(self.folder().join("copy"))?);
         std::fs::create_dir_all(&copy.folder)?;
-        let mut restore = self.network.command(host, program);
-        restore.args(["cluster", "restore", &self.server_token_flag()?]);
-        output_async(restore.arg(snapshot).arg("--data-dir").arg(copy.data())).await?;
+        for &name in commands {
+            let mut command = self.network.command(host, program);
+            command.args(["cluster", name]);
+            if name == "restore" {
+                command.arg(self.server_token_flag()?).arg(snapshot);
+            }
+            output_async(command.arg("--data-dir").arg(copy.data())).await?;
+        }
         copy.arguments = self.server_arguments(&copy, host);
         copy.arguments.push(self.backup_flag()?);
         copy.start(self.network.command(host, program))?;

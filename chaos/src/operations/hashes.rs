@@ -1,17 +1,11 @@
 //! Compares the masters' datastore hashes at one revision, which it requests as `etcdctl endpoint hashkv` does.
 
 use anyhow::{Context, Result, ensure};
-use bench::{Connection, Kubeconfig, frame};
-use hyper::Method;
-use prost::Message;
 use testbed::until;
 use xebec_proto::etcdserverpb::{HashKvRequest, HashKvResponse};
 
-use super::{CALL_LIMIT, SETTLE_LIMIT};
+use super::{CALL_LIMIT, SETTLE_LIMIT, etcd};
 use crate::cluster::Cluster;
-
-const ETCD_PORT: u16 = 2379;
-const FRAME_HEADER_BYTES: usize = 5;
 
 /// Checks that all masters have the same hash at one revision. Only failed requests are retried: a difference is an error, even if a master
 /// would repair it.
@@ -37,19 +31,5 @@ async fn comparable(cluster: &Cluster) -> Result<(i64, Vec<u32>)> {
 }
 
 async fn hash(cluster: &Cluster, master: usize, revision: i64) -> Result<HashKvResponse> {
-    let tls = cluster.members[master].data().join("server/tls/etcd");
-    let read = |file| std::fs::read(tls.join(file));
-    let connection = Connection::open(&Kubeconfig {
-        host: cluster.address(master).to_string(),
-        port: ETCD_PORT,
-        ca_pem: read("server-ca.crt")?,
-        client: Some((read("client.crt")?, read("client.key")?)),
-        token: None,
-    })
-    .await?;
-    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", frame(&HashKvRequest { revision }));
-    let response = connection.call(Method::POST, path, "application/grpc", request).await?;
-    let message = response.get(FRAME_HEADER_BYTES..);
-    let message = message.with_context(|| format!("master {master} has no hash of revision {revision}"))?;
-    Ok(HashKvResponse::decode(message)?)
+    etcd::call(cluster, master, "Maintenance/HashKV", &HashKvRequest { revision }).await
 }

@@ -6,12 +6,14 @@ use jiff::Timestamp;
 use testbed::until;
 
 use super::ledger::Checkpoint;
-use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
+use super::{Backup, Operator, Procedure, SETTLE_LIMIT, heartbeats, writer};
 use crate::cluster::Api;
 
 /// The number of client writes to wait for while a restored copy of the cluster runs beside the original. They take longer than a machine
 /// would need to win the election for a virtual IP address.
 const WRITES_BESIDE_A_COPY: u64 = 15;
+/// The sequences of subcommands of `xebec cluster` that may precede the first start of a copy.
+const BEFORE_A_COPY: [&[&str]; 3] = [&["restore", "restore"], &["restore", "reset"], &["restore", "reset", "restore"]];
 
 impl Operator {
     pub(super) async fn perform(&mut self, procedure: Procedure) -> Result<()> {
@@ -45,7 +47,8 @@ impl Operator {
             Procedure::Restore => self.restore(master).await,
             Procedure::RestoreToTime => self.restore_to_time(master).await,
             Procedure::Undo => self.undo(master).await,
-            Procedure::TestBackup => self.test_backup().await,
+            Procedure::TestBackup => self.test_backup(master).await,
+            Procedure::RemoveHeartbeats => heartbeats::remove(cluster, master).await,
             Procedure::Reset => self.reset(master).await,
             Procedure::RecoverFromWitness => self.recover_from_witness(master).await,
             Procedure::Upgrade => self.restart_all(true).await,
@@ -151,9 +154,13 @@ impl Operator {
         Ok(())
     }
 
-    async fn test_backup(&mut self) -> Result<()> {
+    async fn test_backup(&mut self, master: usize) -> Result<()> {
         let backup = self.backup.clone().context("no snapshot")?;
-        let (host, mut copy) = self.cluster.start_copy(&backup.file).await?;
+        self.await_backup(master).await?;
+        let writers = self.cluster.backup_writers()?;
+        ensure!(!writers.is_empty(), "the continuous backup has no snapshot");
+        let commands = BEFORE_A_COPY[master % BEFORE_A_COPY.len()];
+        let (host, mut copy) = self.cluster.start_copy(&backup.file, commands).await?;
         let stored = until(SETTLE_LIMIT, async || {
             let mut kubeconfig = Kubeconfig::read(&copy.data().join("server/admin.kubeconfig"))?;
             kubeconfig.host = self.cluster.address(host).to_string();
@@ -167,6 +174,8 @@ impl Operator {
         ensure!(!holds_address, "the copy holds the cluster's address:\n{addresses}");
         self.verify(Procedure::TestBackup).await?;
         copy.stop(SETTLE_LIMIT).await?;
+        let is_untouched = self.cluster.backup_writers()?.is_subset(&writers);
+        ensure!(is_untouched, "after {commands:?}, the copy has written into the original's continuous backup");
         Ok(std::fs::remove_dir_all(copy.data())?)
     }
 

@@ -41,6 +41,8 @@ pub enum Procedure {
     Upgrade,
     /// All machines are rolled back to the older binary, which --program names.
     RollBack,
+    /// The masters' heartbeat keys are removed through etcd's API.
+    RemoveHeartbeats,
 }
 
 impl fmt::Display for Procedure {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use testbed::until;
 
 use super::inventory::Inventory;
-use super::{Operator, Procedure, SETTLE_LIMIT, application, hashes, writer};
+use super::{Operator, Procedure, SETTLE_LIMIT, application, hashes, heartbeats, writer};
 
 impl Operator {
     pub(super) async fn verify(&mut self, procedure: Procedure) -> Result<()> {
@@ -12,6 +12,7 @@ impl Operator {
         self.await_writes(2).await?;
         let cluster = &self.cluster;
         hashes::check(cluster).await?;
+        heartbeats::await_all(cluster, 0).await?;
         application::run_job(cluster).await?;
         for master in cluster.serving() {
             let (name, mut api) = (&cluster.members[master].name, cluster.api(master)?);
