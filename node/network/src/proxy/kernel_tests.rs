@@ -134,8 +134,12 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
 
 /// Starts the server of a test pod in any namespace.
 fn respond_as(host: &Namespace, index: usize) {
+    respond_at(host, 8080, index);
+}
+
+fn respond_at(host: &Namespace, port: u16, index: usize) {
     host.run(move || {
-        let tcp = TcpListener::bind("[::]:8080").expect("listen");
+        let tcp = TcpListener::bind(("::", port)).expect("listen");
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
                 std::thread::spawn(move || {
@@ -147,7 +151,7 @@ fn respond_as(host: &Namespace, index: usize) {
                 });
             }
         });
-        let udp = UdpSocket::bind("[::]:8080").expect("bind");
+        let udp = UdpSocket::bind(("::", port)).expect("bind");
         std::thread::spawn(move || {
             let mut buffer = [0; 16];
             while let Ok((_, client)) = udp.recv_from(&mut buffer) {

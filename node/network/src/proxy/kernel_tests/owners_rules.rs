@@ -19,15 +19,19 @@ const RULES: [(&str, &str); 6] = [
 ];
 const CATCH_ALL: usize = 6;
 const POLICY_DROP: usize = 7;
+const PUBLISHED_PORT: usize = 8;
+/// Docker's rule for a published port matches every local address, and so that of the cluster DNS too.
+const PUBLISH: &str =
+    "PREROUTING -m addrtype --dst-type LOCAL -p tcp --dport 53 -j DNAT --to-destination 10.42.0.2:8080";
 /// The numbers with which the servers on the node and on its neighbour respond.
 const NODE: usize = 8;
 const OUTSIDE: usize = 9;
 /// How long a connection may take before it counts as dropped. One that should pass is tried again.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The owner's firewall, with a bit for each of `RULES`, for `CATCH_ALL` and for `POLICY_DROP`.
+/// The owner's firewall, with a bit for each of `RULES`, for `CATCH_ALL`, for `POLICY_DROP` and for `PUBLISHED_PORT`.
 #[derive(Debug, Clone, Copy)]
-struct Firewall(u8);
+struct Firewall(u16);
 
 impl Firewall {
     fn has(self, bit: usize) -> bool {
@@ -41,6 +45,9 @@ impl Firewall {
             lines.push(format!("*{table}"));
             let chosen = RULES.iter().enumerate().filter(|(bit, rule)| self.has(*bit) && rule.0 == table);
             lines.extend(chosen.map(|(_, (_, rule))| format!("{verb} {rule}")));
+            if table == "nat" && self.has(PUBLISHED_PORT) {
+                lines.push(format!("{verb} {PUBLISH}"));
+            }
             for chain in ["INPUT", "FORWARD"].into_iter().filter(|_| table == "filter") {
                 lines.push(format!("-P {chain} {}", if self.has(POLICY_DROP) { "DROP" } else { "ACCEPT" }));
                 if self.has(CATCH_ALL) {
@@ -70,7 +77,7 @@ enum Step {
 
 fn draw(seed: u8, number: u8) -> Step {
     let random = Sha256::digest([seed, number]);
-    let firewall = Firewall(random[1]);
+    let firewall = Firewall(u16::from_le_bytes([random[1], random[2]]));
     match random[0] % 8 {
         0 | 1 => Step::Start,
         2 => Step::Stop,
@@ -125,6 +132,7 @@ impl Host<'_> {
         let Testbed { node, pods, outside, .. } = self.testbed;
         let has = |bit| self.firewall.has(bit);
         let masqueraded = (self.endpoint, "10.42.0.1");
+        let unless_dropped = (!has(CATCH_ALL) && !has(POLICY_DROP)).then_some((NODE, "192.0.2.1"));
         let connections = [
             (&pods[0], "10.43.0.5:80", Some((self.endpoint, "10.42.0.2"))),
             (&pods[1], "192.0.2.2:8080", Some((NODE, "10.42.0.3"))),
@@ -134,7 +142,9 @@ impl Host<'_> {
             (&pods[1], "192.0.2.1:8080", Some((OUTSIDE, if has(3) { "192.0.2.50" } else { "192.0.2.2" }))),
             (outside, "192.0.2.2:30080", Some(if has(4) { (0, "192.0.2.1") } else { masqueraded })),
             (&**node, "192.0.2.2:30080", Some(if has(5) { (0, "192.0.2.2") } else { masqueraded })),
-            (outside, "192.0.2.2:8080", (!has(CATCH_ALL) && !has(POLICY_DROP)).then_some((NODE, "192.0.2.1"))),
+            (outside, "192.0.2.2:8080", unless_dropped),
+            (outside, "192.0.2.2:53", if has(PUBLISHED_PORT) { Some((0, "192.0.2.1")) } else { unless_dropped }),
+            (&pods[1], "10.43.0.10:53", Some((NODE, "10.42.0.3"))),
         ];
         connections.into_iter().enumerate().find_map(|(row, (from, to, expected))| {
             let expected = expected.map(|(server, source)| (server, source.parse::<IpAddr>().unwrap()));
@@ -155,10 +165,11 @@ fn check(seed: u8, drawn_steps: u8) {
     each_mode(false, |testbed| {
         testbed.node.sh("ip addr add 192.0.2.50/24 dev uplink; ip route add default via 192.0.2.1");
         respond_as(&testbed.node, NODE);
+        respond_at(&testbed.node, 53, NODE);
         respond_as(&testbed.outside, OUTSIDE);
         let mut host = Host { testbed, agent: None, firewall: Firewall(0), endpoint: 1 };
         // All rules are loaded once before a start, and once after it.
-        let all = Step::Edit("-A", Firewall(u8::MAX));
+        let all = Step::Edit("-A", Firewall(u16::MAX));
         let drawn = (0..drawn_steps).map(|number| draw(seed, number));
         let steps: Vec<Step> = [all, Step::Start, all].into_iter().chain(drawn).chain([Step::Start]).collect();
         for (number, step) in steps.iter().enumerate() {
