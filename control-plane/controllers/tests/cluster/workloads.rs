@@ -1,5 +1,7 @@
 //! Tests of workload rollouts and PodDisruptionBudgets whose outcome depends on timers, on the order of writes, or on other objects.
 
+use std::time::Duration;
+
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -7,7 +9,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::fixture::{Cluster, names};
+use crate::fixture::{Cluster, names, skip};
 use crate::{selector, template};
 
 fn workload(spec: Value) -> Value {
@@ -153,5 +155,54 @@ async fn stateful_set_without_pods_releases_its_claims_when_its_policy_becomes_r
     cluster.merge::<StatefulSet>("default", "w", retain).await;
     let is_free = |left: &PersistentVolumeClaim| left.metadata.owner_references.as_ref().is_none_or(Vec::is_empty);
     cluster.eventually("default", "data-w-0", is_free).await;
+    cluster.stop().await;
+}
+
+/// Waits until the controller has acted on the current spec of each StatefulSet.
+async fn settle_stateful_sets(cluster: &Cluster) {
+    let is_seen =
+        |set: &StatefulSet| set.status.as_ref().and_then(|s| s.observed_generation) == set.metadata.generation;
+    cluster.eventually_list::<StatefulSet>("default", |all| all.iter().all(is_seen)).await;
+    skip(Duration::from_secs(5)).await;
+}
+
+#[tokio::test]
+async fn claims_outlast_a_retaining_stateful_set_after_its_changes_in_any_order() {
+    let cluster = Cluster::without_nodes().await;
+    cluster.api().eventually("serviceaccounts/default", |_| true).await;
+    let changes = [
+        json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}}),
+        json!({"replicas": 1}),
+        json!({"ordinals": {"start": 5}}),
+    ];
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let mut sets = Vec::new();
+    for policy in ["Parallel", "OrderedReady"] {
+        for order in [[0_usize, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let name = format!("w{}", sets.len());
+            let spec = json!({"replicas": 2, "podManagementPolicy": policy, "selector": selector(&name),
+                "template": template(&name, "one"), "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+                "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]});
+            cluster.create_in::<StatefulSet>("default", json!({"metadata": {"name": name}, "spec": spec})).await;
+            sets.push((name, order));
+        }
+    }
+    settle_stateful_sets(&cluster).await;
+    for step in [0_usize, 1, 2] {
+        for (name, order) in &sets {
+            cluster.merge::<StatefulSet>("default", name, json!({"spec": changes[order[step]]})).await;
+        }
+        settle_stateful_sets(&cluster).await;
+    }
+    let before = names(&cluster.list::<PersistentVolumeClaim>("default").await);
+    assert!(before.len() >= 2 * sets.len(), "{before:?}");
+    for (name, _) in &sets {
+        cluster.delete::<StatefulSet>("default", name, None).await;
+    }
+    cluster.eventually_count::<Pod>("default", 0).await;
+    skip(Duration::from_secs(5)).await;
+    let mut after = cluster.list::<PersistentVolumeClaim>("default").await;
+    after.retain(|claim| claim.metadata.deletion_timestamp.is_none());
+    assert_eq!(names(&after), before, "{sets:?}");
     cluster.stop().await;
 }

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -362,4 +363,42 @@ fn release_keeps_its_values_when_its_helm_chart_and_its_config_leave_their_manif
     super::has_event(&setup.kubectl, "deleting it before its HelmChart")?;
     setup.kubectl.run("get helmchartconfig -n kube-system shop")?;
     setup.shows("shop", "1:config::")
+}
+
+#[test]
+fn objects_that_are_exported_edited_and_saved_as_a_manifest_come_to_rest() -> Result<()> {
+    /// Longer than the interval at which add-ons are applied again.
+    const QUIET: Duration = Duration::from_secs(11);
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "first-draft"})))?;
+    for kind in ["Deployment", "DaemonSet", "StatefulSet"] {
+        let labels = json!({"app": kind});
+        let template =
+            json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "first-draft"}]}});
+        let mut workload = object(kind, "shop", json!({"selector": {"matchLabels": labels}, "template": template}));
+        workload["apiVersion"] = "apps/v1".into();
+        setup.apply(&workload)?;
+    }
+    setup.shows("shop", "1:first-draft::")?;
+    let export = || setup.kubectl.run("get -n kube-system helmchart/shop deploy/shop ds/shop sts/shop -o json");
+    let exported = eventually("the controllers' records", WAIT_TIMEOUT, || {
+        let text = export()?;
+        contains(&text, "xebec.io/helm-release")?;
+        contains(&text, "deployment.kubernetes.io/revision").map(|()| text)
+    })?;
+    let edited = exported.replace("first-draft", "edited");
+    fs::write(folder(setup.cluster.data_dir())?.join("shop.json"), edited + "\n")?;
+    setup.shows("shop", "2:edited::")?;
+    let (mut last, mut since) = (exported, Instant::now());
+    eventually("nothing is written", WAIT_TIMEOUT, || {
+        let now = export()?;
+        if now != last {
+            (last, since) = (now, Instant::now());
+        }
+        ensure!(since.elapsed() > QUIET && !last.contains("first-draft"), "{last}");
+        Ok(())
+    })?;
+    setup.shows("shop", "2:edited::")
 }

@@ -185,3 +185,48 @@ async fn undo_restores_a_priority_class_before_the_pod_that_names_it() -> Result
     cluster.stop().await;
     Ok(())
 }
+
+/// Returns pairs of objects that admission accepts only in this order, each with its resource. All are to be called `name`.
+fn ordered_by_admission(name: &str) -> [[(&'static str, Value); 2]; 6] {
+    let naming = |field: &str| {
+        let mut pod = pod(name, false);
+        pod["spec"][field] = name.into();
+        ("pods", pod)
+    };
+    let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
+    let limit = json!({"spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]}});
+    let none_of = |resource: &str| ("resourcequotas", json!({"spec": {"hard": {resource: "0"}}}));
+    [
+        [("priorityclasses", json!({"value": 7})), naming("priorityClassName")],
+        [("runtimeclasses", json!({"handler": "runc"})), naming("runtimeClassName")],
+        [("serviceaccounts", json!({})), naming("serviceAccountName")],
+        [("persistentvolumeclaims", claim.clone()), ("limitranges", limit)],
+        [("persistentvolumeclaims", claim), none_of("persistentvolumeclaims")],
+        [("secrets", json!({})), none_of("secrets")],
+    ]
+}
+
+#[tokio::test]
+async fn undo_restores_objects_in_an_order_that_admission_accepts_whichever_was_deleted_first() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    for (name, deletions) in [("forwards", [0_usize, 1]), ("backwards", [1, 0])] {
+        for (row, pair) in ordered_by_admission(name).into_iter().enumerate() {
+            let api = &create_namespace(&cluster.api(), &format!("{name}-{row}")).await?;
+            let targets = deletions.map(|at| format!("{}/{name}", pair[at].0));
+            for (resource, mut body) in pair {
+                body["metadata"]["name"] = name.into();
+                api.create(resource, body).await?;
+            }
+            let period = from_now();
+            for target in &targets {
+                api.remove(target).await?;
+            }
+            undo(&api.in_namespace(""), &period).await.with_context(|| format!("{targets:?}"))?;
+            for target in &targets {
+                api.get(target).await?;
+            }
+        }
+    }
+    cluster.stop().await;
+    Ok(())
+}
