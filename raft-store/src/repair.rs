@@ -347,4 +347,35 @@ mod tests {
         }
         assert_eq!(Vec::from_iter((1..=6).filter(|number| repairs.old_data(*number).exists())), [1, 4, 5, 6]);
     }
+
+    #[test]
+    fn list_of_repairs_drops_only_the_oldest_beyond_its_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let repairs = Repairs::load(Arc::new(DataDir::open(dir.path(), None, || (1, 1)).unwrap())).unwrap();
+        let causes = Vec::from_iter((0..=limits::REPAIRS_KEPT).map(|number| format!("cause {number}")));
+        for cause in &causes {
+            repairs.record_local(cause).unwrap();
+        }
+        assert_eq!(Vec::from_iter(repairs.list().into_iter().map(|repair| repair.cause)), &causes[1..]);
+    }
+
+    #[test]
+    fn repair_does_not_reuse_the_directory_of_unlisted_old_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let repairs = Repairs::load(Arc::new(DataDir::open(dir.path(), None, || (1, 1)).unwrap())).unwrap();
+        fs::create_dir_all(repairs.old_data(1)).unwrap();
+        repairs.note(Defect::Wrong, "a cause");
+        repairs.finish().unwrap();
+        assert_eq!(repairs.number(), 2);
+    }
+
+    #[test]
+    fn repair_stays_pending_if_its_marker_cannot_be_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let repairs = Repairs::load(Arc::new(DataDir::open(dir.path(), None, || (1, 1)).unwrap())).unwrap();
+        repairs.note(Defect::Wrong, "a cause");
+        fs::create_dir(repairs.data_dir.path().join(REPAIR)).unwrap();
+        assert!(repairs.clear().is_err());
+        assert!(repairs.is_pending());
+    }
 }

@@ -443,4 +443,15 @@ mod tests {
         check("10.0.0.1:2380", false);
         check("http://10.0.0.1:2380/path", false);
     }
+
+    #[test]
+    fn addition_or_removal_must_leave_a_majority_of_started_members() {
+        let mut nodes = BTreeMap::from_iter(membership(2, 0).nodes().map(|(id, info)| (*id, info.clone())));
+        nodes.insert(3, MemberInfo { becomes_voter: true, ..MemberInfo::default() });
+        let one_unstarted = Membership::new(vec![[1, 2].into()], nodes).unwrap();
+        let all = facts(&[2], 1000);
+        check(add(1, false), &one_unstarted, &all, "not enough started");
+        check(Change::Remove { id: 2 }, &one_unstarted, &all, "not enough started");
+        check(Change::Remove { id: 3 }, &one_unstarted, &all, "RemoveNodes");
+    }
 }

@@ -253,4 +253,20 @@ mod tests {
             assert_eq!(reason.is_some(), stays_deleted, "{resource}: {object}");
         }
     }
+
+    #[test]
+    fn restored_pod_loses_only_the_expressions_that_came_from_match_label_keys() {
+        let expression = |key: &str, operator: &str| json!({"key": key, "operator": operator, "values": ["a"]});
+        let all = [expression("app", "In"), expression("hash", "NotIn"), expression("hash", "In")];
+        let mut terms = json!([{"matchLabelKeys": ["hash"], "labelSelector": {"matchExpressions": all}}]);
+        remove_merged_label_keys(&mut terms);
+        assert_eq!(terms[0].list(&["labelSelector", "matchExpressions"]), &all[..2]);
+    }
+
+    #[test]
+    fn addresses_of_a_service_include_those_of_its_load_balancer() {
+        let service = json!({"spec": {"clusterIPs": ["10.43.0.9"], "ports": [{"nodePort": 30080}]},
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"hostname": "example.com"}]}}});
+        assert_eq!(service_addresses(&service).join(" "), r#""10.43.0.9" "192.0.2.1" 30080"#);
+    }
 }

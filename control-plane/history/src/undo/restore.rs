@@ -344,3 +344,20 @@ fn link(mut object: Value, mut owners: Vec<Value>) -> Decision {
     object.set(OWNERS, all);
     Decision::write(Effect::Link, object).noted("it gets its owner references")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_gets_its_missing_owners_back_but_no_second_controller() {
+        let owner = |uid: &str, is_controller: bool| serde_json::json!({"uid": uid, "controller": is_controller});
+        let object =
+            serde_json::json!({"metadata": {"ownerReferences": [owner("adopter", true), owner("kept", false)]}});
+        let linked = link(object, vec![owner("former", true), owner("kept", false), owner("missing", false)]);
+        assert_eq!(
+            linked.body.owner_references(),
+            [owner("adopter", true), owner("kept", false), owner("missing", false)]
+        );
+    }
+}

@@ -181,3 +181,17 @@ fn a_node_may_read_the_claims_and_volumes_of_its_pods() {
     check("watch storage.k8s.io:/csidrivers", true);
     check("update storage.k8s.io:/csidrivers/d", false);
 }
+
+#[test]
+fn a_node_may_create_resource_slices_and_list_only_its_own() {
+    let user = UserInfo { name: "system:node:n1".into(), groups: vec![GROUP.into()], ..UserInfo::default() };
+    for (verb, selector, expect) in [
+        ("create", "", true),
+        ("list", "spec.nodeName=n1", true),
+        ("list", "spec.nodeName=n2", false),
+        ("deletecollection", "", false),
+    ] {
+        let decision = decide(&user, &format!("{verb} resource.k8s.io:/resourceslices"), selector);
+        assert_eq!(decision.is_allowed(), expect, "{verb} {selector}");
+    }
+}
