@@ -249,3 +249,25 @@ impl SigningKey {
         jsonwebtoken::decode::<C>(token, &self.verifying, &self.validation).ok().map(|data| data.claims)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_cache_of_verified_tokens_drops_the_expired_ones() {
+        let claims = |exp: i64| {
+            let claims = serde_json::json!({"aud": [], "exp": exp, "iat": 0, "iss": "", "kubernetes.io": {}, "nbf": 0, "sub": ""});
+            Arc::new(serde_json::from_value::<Claims>(claims).unwrap())
+        };
+        let cache = VerifiedTokens::default();
+        for number in 0..CACHE_LIMIT as u64 {
+            let mut digest = [0; 32];
+            digest[..8].copy_from_slice(&number.to_le_bytes());
+            cache.put(digest, claims(if number == 0 { 30 } else { 10 }), Timestamp::UNIX_EPOCH);
+        }
+        cache.put([1; 32], claims(30), Timestamp::from_second(20).unwrap());
+        assert_eq!(cache.0.read().len(), 2);
+        assert!(cache.get(&[0; 32]).is_some());
+    }
+}

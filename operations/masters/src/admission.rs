@@ -108,3 +108,20 @@ pub(crate) async fn admit(
         Some(member) => Ok(Admission::Replacing(member.id)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn witness_cannot_take_the_place_of_a_master_that_has_not_started() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(raft_store::Config::new(dir.path())).await.unwrap();
+        let url = "https://127.0.0.1:2380";
+        let members = [Member { peer_urls: vec![url.to_owned()], ..Member::default() }];
+        assert!(matches!(admit(&store, &members, "b", url, false).await, Ok(Admission::Resumed)));
+        let witness = admit(&store, &members, "b", url, true).await;
+        assert!(witness.is_err_and(|status| status.message.contains("a master has this name or address")));
+        store.shutdown().await;
+    }
+}

@@ -398,4 +398,14 @@ mod tests {
         check("{}", "missing tls/ca.crt");
         check(r#"{"tls/ca.crt": "", "tls/ca.key": "", "../x": ""}"#, "does not know ../x");
     }
+
+    #[test]
+    fn only_another_store_or_front_proxy_ca_counts_as_another_internal_ca() {
+        for (name, expect) in [("tls/etcd/peer-ca.crt", true), ("tls/front-proxy-ca.crt", true), ("tls/ca.crt", false)]
+        {
+            let with = |content: &str| Bundle(BTreeMap::from([(name.to_owned(), content.to_owned())]));
+            assert_eq!(with("01").differs_in_internal_ca(&with("02")), expect, "{name}");
+            assert!(!with("01").differs_in_internal_ca(&with("01")), "{name}");
+        }
+    }
 }

@@ -32,3 +32,29 @@ pub async fn keep_deleted(store: &Store, server: &Path) -> Result<(), raft_store
     });
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn token_that_is_missing_from_the_record_is_deleted_unless_it_is_newer() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(raft_store::Config::new(dir.path())).await.unwrap();
+        let server = tempfile::tempdir().unwrap();
+        std::fs::create_dir(server.path().join("tls")).unwrap();
+        let key = |id: &str| format!("{}/secrets/{NAMESPACE}/{NAME_PREFIX}{id}", api_machinery::STORAGE_ROOT);
+        for id in ["a", "b", "c"] {
+            store.put(raft_store::PutRequest { key: key(id).into(), ..Default::default() }).await.unwrap();
+        }
+        let all = || RangeRequest { range: range(), ..RangeRequest::default() };
+        let tokens = store.range(all()).await.unwrap().kvs;
+        Known::update(server.path(), |known| {
+            known.join_tokens_revision = tokens[1].create_revision;
+            known.join_tokens = BTreeSet::from([tokens[1].create_revision]);
+        });
+        keep_deleted(&store, server.path()).await.unwrap();
+        assert_eq!(store.range(all()).await.unwrap().kvs, &tokens[1..]);
+        store.shutdown().await;
+    }
+}

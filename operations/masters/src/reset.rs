@@ -408,3 +408,18 @@ fn init_new_cluster(
 
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reset_is_rejected_while_another_process_responds_at_the_masters_address() {
+        let original = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let own =
+            Member { peer_urls: vec![format!("https://{}", original.local_addr().unwrap())], ..Member::default() };
+        assert!(refuse_clone(&own).unwrap_err().to_string().contains("another process responds"));
+        drop(original);
+        refuse_clone(&own).unwrap();
+    }
+}

@@ -76,4 +76,21 @@ mod tests {
             assert_eq!(silence.expired(silent, now), expired, "after {seconds} s");
         }
     }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn added_voter_that_never_responds_is_silent_although_others_respond() {
+        let url = || format!("http://127.0.0.1:{}", testbed_core::free_port().unwrap());
+        let (dir, own) = (tempfile::tempdir().unwrap(), vec![url()]);
+        let config =
+            raft_store::Config { peer_urls: own.clone(), listen_peer_urls: own, ..raft_store::Config::new(dir.path()) };
+        let store = Store::open(config).await.unwrap();
+        let (added, _) = store.member_add(vec![url()], false).await.unwrap();
+        let is_silent = async {
+            while silent_members(&store).await != [added.id] {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(15), is_silent).await.expect("only the added member is silent");
+        store.shutdown().await;
+    }
 }

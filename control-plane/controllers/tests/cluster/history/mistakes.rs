@@ -230,3 +230,53 @@ async fn undo_restores_objects_in_an_order_that_admission_accepts_whichever_was_
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test]
+async fn undo_restores_no_workload_after_a_write_of_an_earlier_stage_was_rejected() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &create_namespace(&cluster.api(), "shop").await?;
+    api.create("secrets", named("a")).await?;
+    api.create("secrets", named("b")).await?;
+    api.create("pods", pod("web", false)).await?;
+    let period = from_now_by("intern");
+    for target in ["secrets/a", "secrets/b", "pods/web"] {
+        api.as_user("intern", MASTERS).remove(target).await?;
+    }
+    api.create("resourcequotas", json!({"metadata": {"name": "one"}, "spec": {"hard": {"secrets": "1"}}})).await?;
+    api.eventually("resourcequotas/one", |quota| quota["status"]["used"]["secrets"] == "0").await;
+
+    fails(undo(api, &period).await, "exceeded quota")?;
+    assert_eq!((api.list("secrets").await?.len(), api.list("pods").await?.len()), (1, 0));
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn undo_of_a_helm_chart_restores_a_manually_uninstalled_release_and_nothing_else() -> Result<()> {
+    const CHARTS: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts";
+    let cluster = Cluster::without_nodes().await;
+    let api = &create_namespace(&cluster.api(), "shop").await?;
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let names = json!({"plural": "helmcharts", "kind": "HelmChart"});
+    let spec = json!({"group": "helm.cattle.io", "scope": "Namespaced", "names": names, "versions": [version]});
+    let crd = json!({"metadata": {"name": "helmcharts.helm.cattle.io"}, "spec": spec});
+    api.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd).await?;
+    api.eventually(CHARTS, |_| true).await;
+    api.create(CHARTS, json!({"apiVersion": "helm.cattle.io/v1", "kind": "HelmChart", "metadata": {"name": "db"}}))
+        .await?;
+    let records = ["sh.helm.release.v1.other.v1", "sh.helm.release.v1.db.v1"];
+    for record in records {
+        api.create("secrets", named(record)).await?;
+    }
+    api.remove(&format!("{CHARTS}/db")).await?;
+    for record in records {
+        api.remove(&format!("secrets/{record}")).await?;
+    }
+
+    undo(api, &object("helmchart/db")).await?;
+    let secrets = api.list("secrets").await?;
+    assert_eq!(Vec::from_iter(secrets.iter().map(ObjectExt::name)), [records[1]]);
+    cluster.stop().await;
+    Ok(())
+}

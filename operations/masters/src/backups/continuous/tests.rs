@@ -254,3 +254,13 @@ async fn continuous_backup_uploads_the_remaining_changes_when_its_master_stops()
     assert_eq!(cluster.archive.snapshots().await.unwrap().len(), 1);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn complete_backup_is_one_window_without_a_gap() {
+    let cluster = Cluster::start(1).await;
+    cluster.upload("a").await;
+    cluster.upload("b").await;
+    let found = windows(&cluster.archive).await.unwrap();
+    assert_eq!(Vec::from_iter(found.iter().map(|window| window.ends_at_gap)), [false]);
+    cluster.stop().await;
+}
