@@ -223,3 +223,10 @@ async fn watch_that_feeds_the_cache_omits_previous_values_of_secrets_but_other_w
         assert_eq!(seen.join(" "), expect);
     }
 }
+
+#[tokio::test]
+async fn keys_of_encrypted_objects_are_listed() {
+    let master = master().await;
+    put(&master.encrypted, SECRET, "{}").await;
+    assert_eq!(master.encrypted.keys(KeyRange::prefix(b"/registry/secrets/"), 0).await.expect("keys"), [SECRET]);
+}
