@@ -169,7 +169,7 @@ impl Agent {
             policy_gate: Arc::default(),
             conditions: Default::default(),
             volume_bytes: Default::default(),
-            contact: config.self_fence.then(Contact::now),
+            contact: config.self_fence.then(Contact::of_process),
             config,
             tasks,
             client,

@@ -7,7 +7,7 @@
 //! Pods that tolerate an unreachable node indefinitely, such as those of DaemonSets, keep running. This module must not depend on how pods
 //! are terminated.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use corev1_helpers::toleration_seconds;
@@ -16,6 +16,8 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
+use crate::spec;
+
 /// The annotation that marks a Node as self-fencing: its agent terminates the node's pods when it cannot reach any master. The pods of such
 /// a node may therefore be replaced when the node is unreachable.
 pub const ANNOTATION: &str = "xebec.io/self-fence";
@@ -23,7 +25,9 @@ pub const ANNOTATION: &str = "xebec.io/self-fence";
 pub const REASON: &str = "NodeUnreachable";
 /// The minimum time without contact with a master before a self-fencing node terminates any pod. It equals the duration of the node's
 /// Lease, and ensures that a short outage of the masters terminates no pods.
-const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
+pub const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
+/// How long a pod may outlast its grace period before it is overdue. This must be well below the node grace period.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The safety margin that is subtracted from the time of the last contact with a master, if that contact was only a read of the Node and
 /// not a Lease renewal. A read does not restart the node's grace period, so the Node may be marked unreachable a moment later.
 const MARGIN: Duration = Duration::from_secs(20);
@@ -35,9 +39,20 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 pub struct Contact(Arc<Mutex<Instant>>);
 
 impl Contact {
+    /// Returns the contact of this process's node. It counts from the first call, also while the agent does not run.
+    pub fn of_process() -> Contact {
+        static CONTACT: LazyLock<Contact> = LazyLock::new(Contact::now);
+        Contact::clone(&CONTACT)
+    }
+
     /// Creates a `Contact` that records the current time as the last time at which the masters saw this node alive.
-    pub fn now() -> Contact {
+    fn now() -> Contact {
         Contact(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    /// Returns the time since the last contact.
+    pub fn silence(&self) -> Duration {
+        self.0.lock().elapsed()
     }
 
     /// Records that a Lease renewal that was sent at `requested_at` has succeeded.
@@ -61,11 +76,20 @@ impl Contact {
     /// Returns the time at which this node must terminate the pod if it cannot reach a master before then, or `None` if the pod may keep
     /// running indefinitely. The remaining time is measured with a monotonic clock, and is added to the wall-clock time `now`.
     pub fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
-        let silent = self.0.lock().elapsed();
-        let stays = tolerates_for(pod)?.max(MIN_FENCE_DELAY);
-        let left = stays.checked_sub(silent).unwrap_or_default();
+        let left = fence_delay(pod)?.saturating_sub(self.silence());
         now.checked_add(left).ok()
     }
+}
+
+/// Returns whether the pod should have stopped, with its grace period, on a node that has reached no master for `silence`.
+pub fn is_overdue(pod: &Pod, silence: Duration) -> bool {
+    let grace = Duration::from_secs(spec::grace_period_seconds(pod).unsigned_abs());
+    fence_delay(pod).is_some_and(|delay| silence.saturating_sub(delay) >= grace + STOP_TIMEOUT)
+}
+
+/// Returns the time without a master after which the pod is terminated, or `None` if it keeps running.
+fn fence_delay(pod: &Pod) -> Option<Duration> {
+    tolerates_for(pod).filter(|_| !spec::is_static(pod)).map(|tolerated| tolerated.max(MIN_FENCE_DELAY))
 }
 
 /// Returns how long the pod tolerates an unreachable node, or `None` if it does so indefinitely.
@@ -104,6 +128,16 @@ mod tests {
         check(&json!([{"key": UNREACHABLE, "value": "x"}]), Some(0));
         check(&json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(0));
         check(&json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]), Some(0));
+    }
+
+    #[test]
+    fn only_a_replaceable_pod_is_overdue_and_only_after_its_grace_period() {
+        let overdue_at = |pod: &Pod| (0..1000).find(|seconds| is_overdue(pod, Duration::from_secs(*seconds)));
+        assert_eq!(overdue_at(&pod(&json!([]))), Some(75));
+        assert_eq!(overdue_at(&pod(&json!([{"operator": "Exists", "tolerationSeconds": 300}]))), Some(335));
+        assert_eq!(overdue_at(&pod(&json!([{"operator": "Exists"}]))), None);
+        let from_file = json!({"metadata": {"annotations": {"kubernetes.io/config.source": "file"}}});
+        assert_eq!(overdue_at(&serde_json::from_value(from_file).expect("a pod")), None);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 
 pub mod admission;
 pub mod dispatch;
+pub mod fence;
 pub mod host;
 pub mod host_ports;
 pub mod interfaces;

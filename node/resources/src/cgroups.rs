@@ -34,7 +34,7 @@ use tokio::sync::{Mutex, Notify};
 
 pub use driver::Driver;
 use limit::Limit;
-pub(crate) use name::Cgroup;
+pub use name::Cgroup;
 use settings::Settings;
 use tree::Tree;
 

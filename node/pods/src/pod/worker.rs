@@ -421,7 +421,7 @@ impl Worker {
             (at, "DeadlineExceeded", message)
         });
         let fence = self.deps.self_fence.as_ref();
-        let fence = fence.filter(|_| !spec::is_static(pod)).and_then(|contact| contact.end_of(pod, now)).map(|at| {
+        let fence = fence.and_then(|contact| contact.end_of(pod, now)).map(|at| {
             let message = "Pod was ended by its node, which could not reach the control plane";
             (at, self_fence::REASON, message)
         });

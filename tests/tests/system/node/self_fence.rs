@@ -1,11 +1,11 @@
-//! Tests that a cut-off node with `--self-fence` stops its replaceable pods before their replacements run. Needs root.
+//! Tests that a cut-off node with `--self-fence` stops its replaceable pods before their replacements run. Needs root and FUSE.
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::{Machine, Network, contains, eventually, ready_nodes, token};
+use tests::{HungMount, Machine, Network, contains, eventually, ready_nodes, token};
 
 /// The timeout of each wait in this test. A node counts as lost after 50 s without a heartbeat, and the control plane treats the pods of a
 /// self-fencing node as stopped 40 s after that.
@@ -41,6 +41,15 @@ fn workload(kind: &str, name: &str, beats: &Path) -> Value {
     object
 }
 
+/// Adds a second container to a workload. If `share` hangs, so does the runtime's call that creates this container.
+fn add_container_with_share(workload: &mut Value, share: &Path) {
+    let spec = &mut workload["spec"]["template"]["spec"];
+    let container = json!({"name": "backup", "image": "xebec-example:1",
+        "volumeMounts": [{"name": "share", "mountPath": "/share"}]});
+    spec["containers"] = json!([spec["containers"][0], container]);
+    spec["volumes"] = json!([spec["volumes"][0], {"name": "share", "hostPath": {"path": share}}]);
+}
+
 /// Returns the names of the nodes on which the workload `name` has run, in order. Its pods keep appending their node's name to the file
 /// `name` in the folder `beats`. Consecutive repeats of a name are returned once.
 fn order(beats: &Path, name: &str) -> Result<Vec<String>> {
@@ -60,6 +69,8 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
     let network = Network::new()?;
     let directory = tempfile::tempdir()?;
     let beats = directory.path();
+    let share = tempfile::tempdir()?;
+    let hung = HungMount::at(share.path())?;
     let first = network.host(10)?;
     let server = format!("--server=https://{}:6443", first.address);
     let advertise = format!("--advertise-address={}", first.address);
@@ -73,8 +84,11 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
     let lost = Machine::start(network.host(11)?, "agent", "lost", &join)?;
     ready_nodes(&kubectl, 1)?;
     for (kind, name) in [("StatefulSet", "db"), ("Deployment", "web"), ("DaemonSet", "everywhere")] {
-        let object = workload(kind, name, beats).to_string();
-        kubectl.run_with("apply -f -", &object)?;
+        let mut object = workload(kind, name, beats);
+        if name == "db" {
+            add_container_with_share(&mut object, share.path());
+        }
+        kubectl.run_with("apply -f -", &object.to_string())?;
     }
     for name in ["db", "web", "everywhere"] {
         eventually("they run", WAIT_TIMEOUT, || {
@@ -98,6 +112,7 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
         Ok(())
     })?;
 
+    drop(hung);
     lost.host.set_plugged(true)?;
     ready_nodes(&kubectl, 2)?;
     contains(&kubectl.run("get pods -o wide")?, "db-0")?;
@@ -112,4 +127,36 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
         ensure!(order == ["lost", "other"], "{name} ran on {order:?}");
     }
     Ok(())
+}
+
+#[test]
+fn master_that_restarts_without_a_quorum_still_stops_its_pods() -> Result<()> {
+    let (network, beats) = (Network::new()?, tempfile::tempdir()?);
+    let (first, second) = (network.host(10)?, network.host(11)?);
+    let flags = [format!("--advertise-address={}", first.address), "--self-fence".to_owned()];
+    let mut master = Machine::start(first, "server", "lost", &flags)?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let secret = token(&master.kubeconfig(), &["create", "--role=server"])?;
+    let flags = [
+        format!("--advertise-address={}", second.address),
+        format!("--join=https://{}:6443", master.host.address),
+        format!("--token={}", secret.trim()),
+        "--disable-agent".to_owned(),
+    ];
+    let mut other = Machine::start(second, "server", "other", &flags)?;
+    ready_nodes(&other.kubectl()?, 1)?;
+    kubectl.run_with("apply -f -", &workload("StatefulSet", "db", beats.path()).to_string())?;
+    eventually("the pod runs", WAIT_TIMEOUT, || {
+        ensure!(beat(beats.path(), "db", "lost")? > 0);
+        Ok(())
+    })?;
+
+    other.kill()?;
+    master.kill()?;
+    master.spawn()?;
+    eventually("the pod has stopped", WAIT_TIMEOUT, || {
+        ensure!(beats.path().join("db").metadata()?.modified()?.elapsed()? > Duration::from_secs(5));
+        Ok(())
+    })
 }
