@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::enroll::{ClusterSettings, Enrolled};
 use crate::known_servers;
-use crate::node::{Heartbeat, LeaseHolder, Registrar, kernel_settings, probe_disk};
+use crate::node::{Heartbeat, LeaseHolder, Registrar, kernel_settings, probe_disk, self_fence};
 
 /// How long the agent's tasks may take to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,6 +72,7 @@ pub fn run(
 /// Runs the agent once. Returns at `stop`, on an error, or when the agent must restart because its settings or its Node have changed.
 async fn run_once(mut config: AgentConfig, enrolled: Option<&Enrolled>, stop: CancellationToken) -> Outcome {
     let (tasks, mut ended) = Tasks::new(config.health.clone(), stop.clone());
+    let mut started = None;
     let run = async {
         let mut joined = None;
         if let Some(enrolled) = enrolled {
@@ -81,9 +82,9 @@ async fn run_once(mut config: AgentConfig, enrolled: Option<&Enrolled>, stop: Ca
         }
         let masters_settings = settings::apply_masters(&mut config);
         let listeners = server::bind(&config).await?;
-        let agent = Agent::start(config, joined, tasks.clone())?;
+        let agent: &Agent = started.insert(Agent::start(config, joined, tasks.clone())?);
         let run = async {
-            pods::start(&agent, listeners).await;
+            pods::start(agent, listeners).await;
             std::future::pending::<Outcome>().await
         };
         tokio::select! {
@@ -101,6 +102,10 @@ async fn run_once(mut config: AgentConfig, enrolled: Option<&Enrolled>, stop: Ca
     let ended = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.tracker.wait()).await;
     if ended.is_err() {
         tracing::warn!("some of the node agent's tasks did not stop in time");
+    }
+    // After the tasks, since the registration would undo it.
+    if let Some(agent) = started.filter(Agent::leaves_pods_unfenced) {
+        self_fence::withdraw(agent.client.clone(), &agent.config.node_name).await;
     }
     outcome
 }
@@ -194,6 +199,12 @@ impl Agent {
             agent.start_enrolled(enrolled, settings);
         }
         Ok(agent)
+    }
+
+    /// Returns whether the cluster relies on this agent to fence pods that keep running when it stops.
+    fn leaves_pods_unfenced(&self) -> bool {
+        let is_registered = self.registrar.state.borrow().node().is_some();
+        self.config.self_fence && is_registered && !self.config.shutdown.is_shutting_down()
     }
 
     /// Starts the tasks that keep the Node, its status and its Lease up to date.

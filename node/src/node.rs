@@ -9,6 +9,7 @@ mod lasting;
 mod lease;
 mod readiness;
 mod registration;
+pub(crate) mod self_fence;
 mod status;
 
 pub(crate) use disk::probe_disk;

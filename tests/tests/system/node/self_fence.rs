@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{HungMount, Machine, Network, contains, eventually, ready_nodes, token};
+use tests::{HungMount, Kubectl, Machine, Network, contains, eventually, ready_nodes, token};
 
 /// The timeout of each wait in this test. A node counts as lost after 50 s without a heartbeat, and the control plane treats the pods of a
 /// self-fencing node as stopped 40 s after that.
@@ -96,7 +96,7 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
             Ok(())
         })?;
     }
-    let _other = Machine::start(network.host(12)?, "agent", "other", &join)?;
+    let mut other = Machine::start(network.host(12)?, "agent", "other", &join)?;
     ready_nodes(&kubectl, 2)?;
 
     lost.host.set_plugged(false)?;
@@ -126,7 +126,15 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
         let order = order(beats, name)?;
         ensure!(order == ["lost", "other"], "{name} ran on {order:?}");
     }
-    Ok(())
+    stopped_agent_does_not_count_as_fencing(&kubectl, &mut other)
+}
+
+fn stopped_agent_does_not_count_as_fencing(kubectl: &Kubectl, other: &mut Machine) -> Result<()> {
+    let annotations = || kubectl.run("get node other -o jsonpath={.metadata.annotations}");
+    other.process.take().context("not running")?.stop()?;
+    ensure!(!annotations()?.contains("xebec.io/self-fence"));
+    other.spawn()?;
+    eventually("it fences itself again", WAIT_TIMEOUT, || contains(&annotations()?, "xebec.io/self-fence"))
 }
 
 #[test]
