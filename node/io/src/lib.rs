@@ -5,6 +5,7 @@ mod backoff;
 pub mod connections;
 mod process;
 mod program;
+pub mod subprocess;
 mod watch;
 
 pub use process::{Process, async_fd, processes, same_file};

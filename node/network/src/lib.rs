@@ -10,7 +10,6 @@
 //! | `policy` | enforces NetworkPolicies with nftables rules |
 //! | `dns` | serves the cluster DNS, in a process of its own |
 //! | `services`, `service_cidrs`, `local_node`, `checkpoint` | cache the needed fields of API objects, and save them on disk |
-//! | `subprocess` | starts and finds the processes that outlive the agent |
 //! | `preflight` | checks for `xebec check` that the machine accepts the rules of all components |
 //! | `kernel` | wraps netlink, conntrack, `iptables` and `nft`, and computes the differences between nftables rulesets |
 //!
@@ -36,7 +35,6 @@ mod routes;
 mod runtime;
 mod service_cidrs;
 mod services;
-mod subprocess;
 #[cfg(any(test, feature = "testbed"))]
 pub mod testbed;
 mod watch_failures;

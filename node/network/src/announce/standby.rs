@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use node_io::subprocess;
 use tokio::process::Child;
 use tokio::time::timeout;
 
@@ -18,14 +18,12 @@ use super::AnnounceError;
 use super::packets;
 use super::parked::{LIFETIME_SECONDS, Parked, park, parked_checkpoint, unpark};
 use super::socket::PacketSocket;
-use crate::subprocess;
 
 /// The subcommand with which the agent starts its own binary as the standby process, with `--agent-dir` and `--addresses`. A binary that
 /// runs an agent must dispatch it to [`stand_by`].
 pub const COMMAND: &str = "pool-standby";
 /// The first word of the standby process's command line.
 const NAME: &str = "xebec-pool";
-const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The agent's handle to the standby process, which keeps the node's load balancer addresses reachable if the agent exits. When the handle
 /// is dropped, that process acts as if the agent had exited.
@@ -77,11 +75,7 @@ impl Standby {
 /// Kills the standby process that belongs to the agent with the directory `agent_dir`. The pool addresses that the process has assigned to
 /// interfaces stay assigned.
 pub(crate) async fn end(agent_dir: &Path) {
-    for process in subprocess::find(NAME, agent_dir) {
-        process.signal(Signal::KILL);
-        // A killed process parks nothing more, even if it is slow to go.
-        let _ = timeout(KILL_TIMEOUT, process.ended()).await;
-    }
+    subprocess::kill(NAME, agent_dir).await;
 }
 
 /// Runs the standby process, which keeps this node's load balancer pool addresses reachable if the agent exits. `addresses` is the JSON

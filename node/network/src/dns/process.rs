@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use node_io::{Process, same_file};
+use node_io::{Process, same_file, subprocess};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use tokio::net::UnixStream;
 use tokio::process::Child;
@@ -17,7 +17,6 @@ use tokio::time::timeout;
 
 use super::socket::Sockets;
 use super::{COMMAND, DnsConfig};
-use crate::subprocess;
 
 /// The first word of the DNS process's command line.
 const NAME: &str = "xebec-dns";

@@ -5,17 +5,21 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::time::Duration;
 
-use node_io::{Process, same_file};
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal};
 use tokio::process::Command;
+
+use crate::{Process, same_file};
 
 /// The flag that identifies the agent to which a subprocess belongs.
 const AGENT_DIR: &str = "--agent-dir=";
+/// How long to wait for the end of a killed process, which does nothing more even if it is slow to go.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds a command that runs a subcommand of the currently running binary, even if the binary's file has since been replaced. `name`
 /// becomes `argv[0]`.
-pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Result<Command> {
+pub fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Result<Command> {
     let mut owner = OsString::from(AGENT_DIR);
     owner.push(agent_dir.canonicalize()?);
     let mut command = Command::new("/proc/self/exe");
@@ -32,7 +36,7 @@ pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Res
 }
 
 /// Returns the running processes called `name` that belong to the agent whose directory is `agent_dir`.
-pub(crate) fn find(name: &str, agent_dir: &Path) -> Vec<Process> {
+pub fn find(name: &str, agent_dir: &Path) -> Vec<Process> {
     let one = |entry: std::fs::DirEntry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let line = std::fs::read(entry.path().join("cmdline")).ok()?;
@@ -46,4 +50,12 @@ pub(crate) fn find(name: &str, agent_dir: &Path) -> Vec<Process> {
     };
     let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     all.filter_map(one).collect()
+}
+
+/// Kills the processes that [`find`] returns.
+pub async fn kill(name: &str, agent_dir: &Path) {
+    for process in find(name, agent_dir) {
+        process.signal(Signal::KILL);
+        let _ = tokio::time::timeout(KILL_TIMEOUT, process.ended()).await;
+    }
 }
