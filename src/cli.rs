@@ -223,6 +223,13 @@ pub enum Command {
         #[arg(long)]
         objects: bool,
     },
+    /// Kill the pods of a self-fencing node if its agent does not stop them. The node agent runs this.
+    #[command(hide = true, name = node::FENCE_WATCHDOG_COMMAND)]
+    FenceWatchdog {
+        /// Data directory of the agent that runs this process.
+        #[arg(long)]
+        agent_dir: PathBuf,
+    },
     /// Keep the load balancer addresses of a node if its agent crashes. The node agent runs this.
     #[command(hide = true, name = node::POOL_STANDBY_COMMAND)]
     PoolStandby {

@@ -104,8 +104,8 @@ async fn run_once(mut config: AgentConfig, enrolled: Option<&Enrolled>, stop: Ca
         tracing::warn!("some of the node agent's tasks did not stop in time");
     }
     // After the tasks, since the registration would undo it.
-    if let Some(agent) = started.filter(Agent::leaves_pods_unfenced) {
-        self_fence::withdraw(agent.client.clone(), &agent.config.node_name).await;
+    if let Some(agent) = started.filter(Agent::should_withdraw_fence) {
+        self_fence::withdraw(agent.client.clone(), &agent.config).await;
     }
     outcome
 }
@@ -174,7 +174,7 @@ impl Agent {
             policy_gate: Arc::default(),
             conditions: Default::default(),
             volume_bytes: Default::default(),
-            contact: config.self_fence.then(Contact::of_process),
+            contact: config.self_fence.then(Contact::now),
             config,
             tasks,
             client,
@@ -201,8 +201,8 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Returns whether the cluster relies on this agent to fence pods that keep running when it stops.
-    fn leaves_pods_unfenced(&self) -> bool {
+    /// Returns whether this agent fences pods that are meant to keep running when it stops.
+    fn should_withdraw_fence(&self) -> bool {
         let is_registered = self.registrar.state.borrow().node().is_some();
         self.config.self_fence && is_registered && !self.config.shutdown.is_shutting_down()
     }
@@ -227,6 +227,8 @@ impl Agent {
             check: api::check(&config.health),
         };
         tasks.keep_running("node-lease", lease, LeaseHolder::run);
+        let fencing = (config.clone(), self.contact.clone(), self.registrar.state.subscribe());
+        tasks.keep_running("fence-watchdog", fencing, self_fence::run_watchdog);
         let heartbeat = Heartbeat {
             client: self.heartbeat_client.clone(),
             config: config.clone(),

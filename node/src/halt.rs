@@ -83,6 +83,7 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     };
     processes::end(&agent.join("containerd")).await?;
     node_network::stop_cluster_dns(&agent).await;
+    node_pods::fence::stop(&agent).await;
     let is_known = known(&agent);
     for (name, path) in entries(node_network::NETNS_DIR) {
         if name.starts_with("cni-") && is_known(&name) {

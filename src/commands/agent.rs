@@ -32,9 +32,6 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     node::serve_healthz(args.agent.kubelet.healthz_port, health.clone(), shutdown.clone()).await?;
     let digest = Service::AGENT.settings_digest(args.config.as_deref());
     let _socket = health_socket::serve(&args.data_dir, &node_name, digest, None, Some(health.clone()));
-    if args.agent.self_fence {
-        tokio::spawn(node::kill_overdue_pods(args.data_dir.join("agent")));
-    }
     let (_used, enrolled) = tokio::select! {
         enrolled = enroll(&args, node_name.clone(), token, &health) => enrolled?,
         () = signals.received() => return Ok(()),

@@ -95,9 +95,6 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     if args.cluster_reset {
         return masters::reset(&server).await;
     }
-    if args.agent.self_fence && !args.disable_agent {
-        tokio::spawn(node::kill_overdue_pods(args.data_dir.join("agent")));
-    }
     args.expected_settings()?;
     // The cluster's features are known only once the store is open, and `security_for` then checks the files against them. A file that
     // even the newest version rejects fails the start at once.

@@ -7,7 +7,7 @@
 //! Pods that tolerate an unreachable node indefinitely, such as those of DaemonSets, keep running. This module must not depend on how pods
 //! are terminated.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corev1_helpers::toleration_seconds;
@@ -39,14 +39,8 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 pub struct Contact(Arc<Mutex<Instant>>);
 
 impl Contact {
-    /// Returns the contact of this process's node. It counts from the first call, also while the agent does not run.
-    pub fn of_process() -> Contact {
-        static CONTACT: LazyLock<Contact> = LazyLock::new(Contact::now);
-        Contact::clone(&CONTACT)
-    }
-
     /// Creates a `Contact` that records the current time as the last time at which the masters saw this node alive.
-    fn now() -> Contact {
+    pub fn now() -> Contact {
         Contact(Arc::new(Mutex::new(Instant::now())))
     }
 

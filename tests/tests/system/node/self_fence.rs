@@ -1,11 +1,12 @@
 //! Tests that a cut-off node with `--self-fence` stops its replaceable pods before their replacements run. Needs root and FUSE.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{HungMount, Kubectl, Machine, Network, contains, eventually, ready_nodes, token};
+use tests::{Cluster, HungMount, Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
 
 /// The timeout of each wait in this test. A node counts as lost after 50 s without a heartbeat, and the control plane treats the pods of a
 /// self-fencing node as stopped 40 s after that.
@@ -131,38 +132,29 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
 
 fn stopped_agent_does_not_count_as_fencing(kubectl: &Kubectl, other: &mut Machine) -> Result<()> {
     let annotations = || kubectl.run("get node other -o jsonpath={.metadata.annotations}");
+    let watchdogs = || run(Command::new("pgrep").args(["-cf", "^xebec-fence "]), "")?.ok();
     other.process.take().context("not running")?.stop()?;
     ensure!(!annotations()?.contains("xebec.io/self-fence"));
+    contains(&watchdogs()?, "1")?;
     other.spawn()?;
-    eventually("it fences itself again", WAIT_TIMEOUT, || contains(&annotations()?, "xebec.io/self-fence"))
+    eventually("it fences itself again", WAIT_TIMEOUT, || {
+        contains(&annotations()?, "xebec.io/self-fence")?;
+        contains(&watchdogs()?, "2")
+    })
 }
 
 #[test]
-fn master_that_restarts_without_a_quorum_still_stops_its_pods() -> Result<()> {
-    let (network, beats) = (Network::new()?, tempfile::tempdir()?);
-    let (first, second) = (network.host(10)?, network.host(11)?);
-    let flags = [format!("--advertise-address={}", first.address), "--self-fence".to_owned()];
-    let mut master = Machine::start(first, "server", "lost", &flags)?;
+fn pods_of_a_self_fencing_node_stop_although_its_process_stays_down() -> Result<()> {
+    let beats = tempfile::tempdir()?;
+    let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost"])?;
     let kubectl = master.kubectl()?;
-    ready_nodes(&kubectl, 1)?;
-    let secret = token(&master.kubeconfig(), &["create", "--role=server"])?;
-    let flags = [
-        format!("--advertise-address={}", second.address),
-        format!("--join=https://{}:6443", master.host.address),
-        format!("--token={}", secret.trim()),
-        "--disable-agent".to_owned(),
-    ];
-    let mut other = Machine::start(second, "server", "other", &flags)?;
-    ready_nodes(&other.kubectl()?, 1)?;
     kubectl.run_with("apply -f -", &workload("StatefulSet", "db", beats.path()).to_string())?;
     eventually("the pod runs", WAIT_TIMEOUT, || {
         ensure!(beat(beats.path(), "db", "lost")? > 0);
         Ok(())
     })?;
 
-    other.kill()?;
     master.kill()?;
-    master.spawn()?;
     eventually("the pod has stopped", WAIT_TIMEOUT, || {
         ensure!(beats.path().join("db").metadata()?.modified()?.elapsed()? > Duration::from_secs(5));
         Ok(())
