@@ -53,9 +53,9 @@ pub(super) fn encode(ring: &KeyRing, roots: &[AesGcmKey]) -> Bytes {
 pub(super) fn decode(entry: &Entry, roots: &[AesGcmKey]) -> Result<KeyRing, RingError> {
     let content = |reason: String| RingError::Content(reason);
     let (name, encrypted) = parts(&entry.value)?.ok_or_else(|| content("the key ring is not encrypted".into()))?;
-    let root = roots.iter().find(|root| root.name == name);
-    let root = root.ok_or_else(|| DecryptError::UnknownKey(name.to_owned()))?;
-    let json = root.decrypt(&entry.key, encrypted)?;
+    // A restore merges two key files, whose names may collide.
+    let attempts = roots.iter().filter(|root| root.name == name).map(|root| root.decrypt(&entry.key, encrypted));
+    let json = attempts.reduce(Result::or).ok_or_else(|| DecryptError::UnknownKey(name.to_owned()))??;
     let stored: Stored = serde_json::from_slice(&json).map_err(|e| content(e.to_string()))?;
     if stored.version != VERSION {
         return Err(content(format!("unsupported key ring version {}", stored.version)));

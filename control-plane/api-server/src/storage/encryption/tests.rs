@@ -172,6 +172,11 @@ async fn opening_a_store_without_its_root_key_fails() {
     open(&other, elsewhere.path()).await.expect("another cluster");
     let wrong = open(&master.memory, elsewhere.path()).await.err().expect("refused");
     assert!(wrong.to_string().contains("under another root key"), "{wrong}");
+
+    let paths = [elsewhere.path(), master.directory.path()].map(|folder| folder.join("encryption.key"));
+    let both = paths.each_ref().map(|path| std::fs::read_to_string(path).expect("file")).concat();
+    std::fs::write(&paths[0], both).expect("write");
+    open(&master.memory, elsewhere.path()).await.expect("the second key of that name fits");
 }
 
 #[tokio::test]
