@@ -464,6 +464,8 @@ fn monitor_disk(store: &Store, args: &ServerArgs, health: &Health, lifetime: &Li
 fn watch_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
     let signer = masters::witness::keep_signing(store.clone(), pki.clone(), health.clone());
     lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(signer));
+    let token = masters::monitor_server_token(server.to_owned(), health.clone());
+    lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(token));
     let (store, server) = (store.clone(), server.to_owned());
     let watch_keys = move || masters::watch_keys(store.clone(), server.clone(), pki.clone());
     let check = health.check("master-keys", TASK_FIX);

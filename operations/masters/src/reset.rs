@@ -251,7 +251,7 @@ impl Restore {
                 outdated.push(ADMIN_KUBECONFIG);
                 self.bundle.write(&self.staging.path())?;
             }
-            outdated.extend([settings::last_start::FILE, copy::FILE]);
+            outdated.extend([settings::last_start::FILE, copy::FILE, server_token::CHANGED]);
         }
         Ok(Restored { aside: self.staging.commit(&outdated)?, former_members: self.members })
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use file_util::atomic_file::write_private;
 use pki::{Pki, RotatedFiles};
 use raft_store::{
     Compare, CompareOp, CompareTarget, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, StoppedMember, Store,
@@ -67,10 +68,10 @@ pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
 
 /// Writes the cluster's cryptographic keys from this master's files to the store, unless the store already has the same keys.
 pub async fn keep_bundle(store: &Store, server: &Path) -> Result<()> {
-    // It is one of them, and made here if there is none.
-    server_token::read_or_create(server)?;
     for _ in 0..ATTEMPTS {
         let kept = kept(store, server).await?;
+        // The token is part of the bundle, and a new cluster has none yet.
+        server_token::read_or_create(server)?;
         let revision = kept.as_ref().map_or(0, |kept| kept.revision);
         let held = kept.and_then(|kept| kept.bundle);
         let mut bundle = Bundle::read(server)?;
@@ -158,17 +159,16 @@ async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
     let Some(kv) = read(store).await? else {
         return Ok(None);
     };
-    if server_token::read(server)?.is_none() {
-        tracing::warn!(
-            "DATA_DIR/server/token is missing, so this master makes a new server token, which later snapshots need. Put the old \
-             file back and restart, or keep a copy of the new one"
-        );
+    // A new token would make every master's later snapshots useless with the token that the operator has saved.
+    let may_create = server_token::read(server)?.is_none() && store.members(false).await?.len() == 1;
+    let token = if may_create { server_token::read_or_create(server)? } else { server_token::require(server)? };
+    let plain = encryption::decrypt(&token.bootstrap.secret, &kv.value).ok();
+    let bundle = plain.as_deref().map(Bundle::from_json).transpose()?;
+    if bundle.is_none()
+        && let Err(error) = write_private(&server.join(server_token::CHANGED), "")
+    {
+        tracing::warn!(%error, "failed to record that the server token has changed");
     }
-    let token = server_token::read_or_create(server)?;
-    let bundle = match encryption::decrypt(&token.bootstrap.secret, &kv.value) {
-        Ok(plain) => Some(Bundle::from_json(&plain)?),
-        Err(_) => None,
-    };
     Ok(Some(StoredKeys { bundle, revision: kv.mod_revision }))
 }
 

@@ -101,7 +101,7 @@ impl Api {
         let (revision, record) = Record::read(&self.store).await?;
         let mut known = self.tokens.lock().await;
         if known.0 < revision {
-            let own = server_token::read_or_create(&self.server)?;
+            let own = server_token::require(&self.server)?;
             let tokens = [Scope::Server, Scope::Agent].map(|scope| Some((scope, record.token(scope, &own)?)));
             *known = (revision, tokens.into_iter().flatten().collect());
         }
@@ -157,7 +157,7 @@ impl Api {
     }
 
     async fn change(&self, scope: Scope, token: Option<PreSharedToken>) -> Result<Value, Status> {
-        let own = server_token::read_or_create(&self.server).map_err(Status::internal_error)?;
+        let own = server_token::require(&self.server).map_err(Status::internal_error)?;
         let (revision, mut record) = Record::read(&self.store).await.map_err(unavailable)?;
         record.set(scope, token.as_ref(), &own).map_err(Status::internal_error)?;
         if json_key::put(&self.store, KEY, revision, &record).await.map_err(unavailable)? {

@@ -66,6 +66,19 @@ fn stops_for_good(master: &mut Machine) -> Result<()> {
     contains(tail.lines().last().unwrap_or_default(), "run `xebec cluster rejoin --data-dir")
 }
 
+/// A master that has lost the server token must not give the cluster a new one.
+fn starts_only_with_the_server_token(master: &mut Machine, other: &Machine) -> Result<()> {
+    master.kill()?;
+    std::fs::remove_file(master.data_dir().join("server/token"))?;
+    master.spawn()?;
+    let mut process = master.process.take().context("not started")?;
+    eventually("the master ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
+    contains(&process.tail(), "token is missing")?;
+    drop(process);
+    std::fs::copy(other.data_dir().join("server/token"), master.data_dir().join("server/token"))?;
+    start(master)
+}
+
 #[test]
 fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let network = Network::new()?;
@@ -78,6 +91,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let mut third = master(network.host(13)?, "master-3", &join)?;
     let leaked = token(&first.kubeconfig(), &["create", "--description=leaked"])?;
     let snapshot = on(&first, &["snapshot", "save"])?;
+    starts_only_with_the_server_token(&mut third, &first)?;
 
     // The other two are cut off, and go on as a majority.
     first.kill()?;

@@ -68,7 +68,15 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
         let listed = token(&master.kubeconfig(), &["list"])?;
         ensure!(listed.contains("wanted") && !listed.contains("leaked"), "{listed}");
     }
-    Ok(())
+
+    master.kill()?;
+    fs::remove_file(server.join("token"))?;
+    start(&mut master)?;
+    eventually("the new server token is reported", WAIT_TIMEOUT, || {
+        let mut status = master.host.command(binary()?);
+        let printed = run(status.args(["status", "--kubeconfig"]).arg(master.kubeconfig()), "")?;
+        contains(&printed.stdout, "the server token has changed")
+    })
 }
 
 #[test]
