@@ -43,20 +43,21 @@ struct StoredKeys {
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     tokens::keep_newest(store, server).await?;
     deleted_tokens::keep_deleted(store, server).await?;
+    let has_new_key = replace_lost_token_key(store, server).await?;
     for _ in 0..ATTEMPTS {
         let Some(StoredKeys { bundle, revision }) = kept(store, server).await? else {
-            return Ok(false);
+            return Ok(has_new_key);
         };
         let Some(stored) = bundle else {
             tracing::warn!("the cluster keys in the store are encrypted with another server token");
-            return Ok(false);
+            return Ok(has_new_key);
         };
         let is_own_later = revision < Known::read(server).bundle_revision;
         let newest = stored.newest(&Bundle::read(server)?.rotated()?, is_own_later, server)?;
         if newest == stored.rotated()? {
             let has_changed = stored.write_rotated(server)?;
             Known::update(server, |known| known.bundle_revision = revision);
-            return Ok(has_changed);
+            return Ok(has_changed || has_new_key);
         }
         tracing::warn!(
             "the store has an older CA or service-account key than this master: replacing them in the store"
@@ -64,6 +65,20 @@ pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
         put(store, server, &stored.with_rotated(&newest), revision).await?;
     }
     bail!("too many conflicting updates of the cluster keys; try again")
+}
+
+/// Creates a service-account key if this master has lost its own, and the store has none or one that may be revoked. Returns whether it did.
+async fn replace_lost_token_key(store: &Store, server: &Path) -> Result<bool> {
+    if server.join("tls/sa.key").exists() {
+        return Ok(false);
+    }
+    if let Some(stored) = kept(store, server).await?.and_then(|kept| kept.bundle)
+        && stored.conflict_with(&Bundle::read(server)?, server)?.is_none()
+    {
+        return Ok(false);
+    }
+    pki::files::key_or_create(&server.join("tls"), "sa")?;
+    Ok(true)
 }
 
 /// Writes the cluster's cryptographic keys from this master's files to the store, unless the store already has the same keys.
