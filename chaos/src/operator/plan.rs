@@ -58,6 +58,7 @@ impl Detour {
                     replace(Credential::ServiceAccountToken),
                     lose(Damage::TokenFile),
                     lose(Damage::SigningKey),
+                    lose(Damage::CaFile),
                 ]
                 .concat()
             }

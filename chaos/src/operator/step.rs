@@ -120,6 +120,8 @@ pub enum Damage {
     TokenFile,
     /// The file `sa.key` is lost.
     SigningKey,
+    /// The file `ca.crt` is lost.
+    CaFile,
     /// The configuration file gets an unknown key.
     Typo,
     /// The installed build fails at every start.

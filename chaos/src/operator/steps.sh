@@ -154,6 +154,7 @@ damage() {
     # A start could write these files again before the next step.
     TokenFile) rm -f $server/token && return ;;
     SigningKey) rm -f $server/tls/sa.key && return ;;
+    CaFile) rm -f $server/tls/ca.crt && return ;;
     Typo) echo 'typo: true' >>$config ;;
     Build) tail -n 1 /usr/local/bin/xebec >failing-build ;;
     esac

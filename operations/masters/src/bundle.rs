@@ -93,16 +93,20 @@ impl Bundle {
 
     /// Returns whether the cluster's current CA, or one that a rotation has retired, has a public key with this hash.
     pub fn had_ca(&self, hash: &[u8; 32]) -> Result<bool> {
-        let mut text = String::from_utf8(self.ca()?)?;
+        let mut text = String::from_utf8(self.ca().unwrap_or_default())?;
         if let Some(retired) = self.0.get(&format!("tls/{CA_RETIRED}")) {
             text += &String::from_utf8(hex::decode(retired)?)?;
         }
         Ok(knows_ca(&text, hash))
     }
 
-    /// Returns whether the CA that signs in `other` is one that this bundle trusts or has retired.
-    pub fn knows_ca_of(&self, other: &Self) -> Result<bool> {
-        self.had_ca(&node::pem_key_hash(&other.ca()?)?)
+    /// Returns whether `own`, which is what is left of the files of the master in `server`, is from this bundle's cluster: the master has
+    /// one of its CAs or private keys, or has retired one.
+    pub fn is_related_to(&self, own: &Self, server: &Path) -> Result<bool> {
+        let mut keys = self.0.iter().filter(|(name, _)| name.starts_with("tls/") && name.ends_with(".key"));
+        Ok(keys.any(|(_, key)| own.0.values().any(|held| held == key))
+            || self.has_retired_key(server)?
+            || own.had_ca(&node::pem_key_hash(&self.ca()?)?).unwrap_or(false))
     }
 
     /// Returns whether `other` has another CA for the store or for the front proxy. These CAs are replaced by hand, without a rotation.
@@ -132,7 +136,7 @@ impl Bundle {
     }
 
     /// Returns whether this bundle has a private key that the master in `server` has seen removed by a rotation.
-    fn has_retired_key(&self, server: &Path) -> Result<bool> {
+    pub fn has_retired_key(&self, server: &Path) -> Result<bool> {
         Ok(private_keys(&self.rotated()?).any(|key| retired_path(server, key).exists()))
     }
 
@@ -186,6 +190,24 @@ impl Bundle {
             write_private(&path, &bytes)?;
         }
         Ok(())
+    }
+
+    /// Brings the files in `server` up to date with this bundle from the master's own store, and writes the keys that are missing. Does
+    /// nothing and returns false if the files are later than the store and conflict with it.
+    pub fn repair(self, server: &Path, is_own_later: bool) -> Result<bool> {
+        let own = Self::read(server)?;
+        if is_own_later && self.conflict_with(&own, server)?.is_some() {
+            return Ok(false);
+        }
+        let newest = self.newest(&read_rotated(server)?, is_own_later, server)?;
+        let mut files = self.with_rotated(&newest);
+        files.write_rotated(server)?;
+        files.0.retain(|name, content| match name.as_str() {
+            super::settings::FILE => false,
+            super::server_token::FILE => own.0.get(name) != Some(&*content),
+            _ => !server.join(name).exists(),
+        });
+        files.write(server).map(|()| true)
     }
 
     /// Appends this bundle's root encryption keys to the key file in the directory `server`, if that file lacks them. The Secrets in a

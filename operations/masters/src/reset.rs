@@ -21,9 +21,10 @@ use super::bundle::Bundle;
 use super::known_keys::Known;
 use super::member::{PROBE_TIMEOUT, socket_address};
 use super::staging::{self, Staging};
-use super::{copy, fencing, rejoin, server_token, settings, stored_keys};
+use super::{copy, deleted_tokens, fencing, rejoin, server_token, settings, stored_keys};
 use crate::backups::continuous::Moment;
-use crate::join_token::Token;
+use crate::join_token::{JoinToken, Token};
+use crate::pre_shared::record::server_token_of;
 use record::{Former, Record, next_revision};
 
 /// The store's directory in `DATA_DIR/server`.
@@ -143,8 +144,8 @@ pub struct Restore {
     server: PathBuf,
     staging: Staging,
     bundle: Bundle,
-    /// Whether the machine has the keys of the snapshot's cluster.
-    is_same_cluster: bool,
+    /// The server token of the snapshot's cluster.
+    token: JoinToken,
     /// Whether the snapshot was taken of a cluster that is a copy of another cluster.
     is_of_copy: bool,
     members: Vec<Member>,
@@ -178,10 +179,13 @@ impl Restore {
         let settings = settings.and_then(|json| serde_json::from_slice(&json).ok());
         let is_of_copy = settings.is_some_and(|record: settings::Record| record.original.is_some());
         let own_token = server_token::read(server).unwrap_or_default();
-        let by_own = own_token.map(|own| stored_keys::open_bundle(encrypted.clone(), &own));
-        let (bundle, is_same_cluster) = match (by_own, token) {
-            (Some(Ok(bundle)), _) => (bundle, server.join("tls/ca.crt").exists()),
-            (_, Some(token)) => (stored_keys::bundle_of(&restored, token)?, false),
+        let by_own = own_token.and_then(|own| Some((stored_keys::open_bundle(encrypted.clone(), &own).ok()?, own)));
+        let (bundle, token) = match (by_own, token) {
+            (Some(opened), _) => opened,
+            (_, Some(given)) => {
+                let token = server_token_of(&restored, given)?;
+                (stored_keys::open_bundle(encrypted, &token)?, token)
+            }
             (_, None) => {
                 encrypted.context(stored_keys::NO_KEYS)?;
                 anyhow::bail!(
@@ -194,7 +198,7 @@ impl Restore {
             server: server.to_owned(),
             staging,
             bundle,
-            is_same_cluster,
+            token,
             is_of_copy,
             members,
             revision: restored.revision(),
@@ -223,26 +227,34 @@ impl Restore {
             && Known::read(&self.server).bundle_revision == 0
             && !self.server.join(ADMIN_KUBECONFIG).exists();
         let keeps_own = !is_new_copy && !is_new_machine;
-        if self.is_same_cluster && keeps_own {
+        let current = (keeps_own && !is_pending).then(|| StoppedMember::open_accepting_loss(&self.server.join(STORE)));
+        let current = current.and_then(Result::ok);
+        if let Some(current) = &current {
+            self.repair_files(current)?;
+        }
+        let own = Bundle::read(&self.server)?;
+        let own_token = server_token::read(&self.server).unwrap_or_default();
+        let has_token = own_token.as_ref().is_some_and(|own| own.bootstrap.secret == self.token.bootstrap.secret);
+        if keeps_own && has_token && own.is_complete() {
             self.bundle.add_root_keys(&self.server)?;
             // Without one that can be read, the start does this with what the snapshot knows.
-            if !is_pending && let Ok(current) = StoppedMember::open_accepting_loss(&self.server.join(STORE)) {
+            if let Some(current) = current {
                 self.succeed(&current)?;
                 self.members.clear();
             } else {
-                self.refuse_conflict(&Bundle::read(&self.server)?)?;
+                self.refuse_conflict(&own)?;
                 known_on(&self.server).write(&self.server)?;
             }
         } else {
-            let own = Bundle::read(&self.server)?;
-            // A master that has lost its server token still knows the cluster's newest keys.
-            if keeps_own && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
+            drop(current);
+            // A master that has lost its server token or a file of its CA still knows the cluster's newest keys.
+            if keeps_own && self.bundle.is_related_to(&own, &self.server)? {
                 self.refuse_conflict(&own)?;
                 self.bundle.with_keys_of(own, &self.server)?.write(&self.staging.path())?;
                 self.bundle.add_root_keys(&self.staging.path())?;
                 let mut known = known_on(&self.server);
                 // A master that has another server token has encrypted its pre-shared tokens with that.
-                if server_token::read(&self.server).is_ok_and(|token| token.is_some()) {
+                if own_token.is_some() && !has_token {
                     known.tokens_revision = 0;
                 }
                 known.write(&self.staging.path())?;
@@ -264,7 +276,7 @@ impl Restore {
         let restored = StoppedMember::open(&self.staging.path().join(STORE))?;
         let mut all = former_clusters(&restored)?;
         all.extend(former_clusters(current)?);
-        let own = self.own_keys(current)?;
+        let own = Bundle::read(&self.server)?;
         // Revisions prove an order only within one cluster.
         if restored.predecessor()?.is_none_or(|former| former.cluster_id != current.cluster_id()) {
             if is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
@@ -276,7 +288,7 @@ impl Restore {
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
             if !is_superseded(current, &restored, &Bytes::from_static(stored_keys::KEY))? {
-                let newest = self.bundle.newest(&own.rotated()?, true, &self.server)?;
+                let newest = self.bundle.newest(&own.rotated().unwrap_or_default(), true, &self.server)?;
                 let keys = own.with_rotated(&newest);
                 puts.push((Bytes::from_static(stored_keys::KEY), stored_keys::encrypted(&self.server, &keys)?));
             }
@@ -315,34 +327,45 @@ impl Restore {
         anyhow::bail!(
             "nothing was restored: this master and the snapshot disagree about {file}, and one of them may have a revoked version. \
              If that file is lost or damaged, copy it from another master. To take all keys and tokens from the snapshot instead, \
-             stop all masters, move {} away, restore again with the server token as --token, and repeat every rotation since the snapshot",
+             stop all masters, move {} away, restore again with the server token as --token, and repeat every rotation since the snapshot. \
+             The moved directory has the file `token`, and by default your snapshots and manifests",
             self.server.display()
         )
     }
 
     fn stored_keys(&self, current: &StoppedMember) -> Result<Bundle> {
-        stored_keys::bundle_of(current, &Token::Generated(server_token::read_or_create(&self.server)?))
+        stored_keys::open_bundle(current.get(stored_keys::KEY)?, &self.token)
     }
 
-    /// Returns this master's keys, with the newest CA and service-account key among its files and its `current` store.
-    fn own_keys(&self, current: &StoppedMember) -> Result<Bundle> {
-        let own = Bundle::read(&self.server)?;
-        // Either the files or the store may be damaged.
-        let mut files = own.rotated().unwrap_or_default();
-        if let Ok(held) = self.stored_keys(current) {
-            files = held.newest(&files, true, &self.server)?;
+    /// Replaces this master's lost and outdated key files from its `current` store, if that is of the snapshot's cluster. The snapshot's
+    /// keys could be revoked.
+    fn repair_files(&self, current: &StoppedMember) -> Result<()> {
+        let Ok(held) = self.stored_keys(current) else {
+            return Ok(());
+        };
+        let revision = changed_at(current, &Bytes::from_static(stored_keys::KEY))?;
+        if held.repair(&self.server, revision < known_on(&self.server).bundle_revision)?
+            && Known::read(&self.server).join_tokens_revision == 0
+            && let Ok(tokens) = current.range(deleted_tokens::range())
+        {
+            Known::update(&self.server, |known| {
+                known.join_tokens_revision = current.revision();
+                known.join_tokens = tokens.iter().map(|token| token.create_revision).collect();
+            });
         }
-        Ok(own.with_rotated(&files))
+        Ok(())
     }
+}
+
+/// Returns the modification revision of `key`, or 0 if it does not exist.
+fn changed_at(member: &StoppedMember, key: &Bytes) -> Result<i64> {
+    Ok(member.range(KeyRange::single(key.clone()))?.first().map_or(0, |found| found.mod_revision))
 }
 
 /// Returns whether `current` comes from an earlier restore or reset, and its value of `key` is no newer than that of `restored`. The
 /// revision of such a store was raised, so it exceeds that of a later snapshot of the former cluster.
 fn is_superseded(current: &StoppedMember, restored: &StoppedMember, key: &Bytes) -> Result<bool> {
-    let changed_at = |member: &StoppedMember| -> Result<i64> {
-        Ok(member.range(KeyRange::single(key.clone()))?.first().map_or(0, |found| found.mod_revision))
-    };
-    Ok(current.get(record::KEY)?.is_some() && changed_at(current)? <= changed_at(restored)?)
+    Ok(current.get(record::KEY)?.is_some() && changed_at(current, key)? <= changed_at(restored, key)?)
 }
 
 /// Returns what the master in `server` knows about the version of its keys, for a restore that cannot compare the snapshot with the

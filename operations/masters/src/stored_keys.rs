@@ -213,6 +213,12 @@ pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
 /// that are missing.
 pub fn recover(server: &Path, token: &Token) -> Result<()> {
     let bundle = bundle_of(&StoppedMember::open_accepting_loss(&server.join("store"))?, token)?;
+    ensure!(
+        !bundle.has_retired_key(server)?,
+        "tls/ca.crt is missing, and the store has a key that was revoked: copy the file from another master. To use the store's keys \
+         anyway, move {} away, and repeat every rotation since the snapshot",
+        server.join("tls").display()
+    );
     // All or none: a CA without its key would keep this from being tried again.
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;

@@ -17,7 +17,7 @@ pub fn newest(
 ) -> RotatedFiles {
     let mut files = RotatedFiles::new();
     for (stored, own) in versions(stored, own) {
-        let keeps_own = !own.keys()[0].is_empty() && is_own_newer(&stored, &own, is_retired).unwrap_or(is_own_later);
+        let keeps_own = !own.is_lost() && is_own_newer(&stored, &own, is_retired).unwrap_or(is_own_later);
         files.extend(if keeps_own { own.files } else { stored.files });
     }
     files
@@ -32,14 +32,14 @@ pub fn conflicting_key(
 ) -> Option<&'static str> {
     versions(stored, own).into_iter().find_map(|(stored, own)| {
         let (key, public) = if own.what == Rotated::Ca { (CA_KEY, CA) } else { (TOKEN_KEY, TOKEN_PUBLIC_KEYS) };
-        let is_lost = own.text(key).is_empty();
+        let is_lost = own.is_lost();
         let conflicts = match is_own_newer(&stored, &own, is_retired) {
             Some(true) => is_lost,
             Some(false) => own.has_retired(&stored),
-            None if is_lost => !stored.text(public).contains(own.text(public)),
+            None if is_lost => [key, public].into_iter().any(|name| !stored.text(name).contains(own.text(name))),
             None => !own.keys().contains(&stored.text(key)) && !stored.keys().contains(&own.text(key)),
         };
-        conflicts.then_some(key)
+        conflicts.then_some(if is_lost && !own.text(key).is_empty() { public } else { key })
     })
 }
 
@@ -87,6 +87,11 @@ impl Version {
     /// A missing file counts as empty.
     fn text(&self, name: &str) -> &str {
         self.files.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns whether the key that signs is missing, or the certificate of a CA.
+    fn is_lost(&self) -> bool {
+        self.keys()[0].is_empty() || self.trusted().is_empty()
     }
 
     /// Returns the key that signs, and the key that a rotation in progress replaces.

@@ -193,6 +193,19 @@ fn keys_conflict_if_they_are_unrelated_or_the_newer_one_is_lost() {
 }
 
 #[test]
+fn ca_without_its_certificate_counts_as_lost() {
+    let first = first_files();
+    for steps in [&[RotationStep::Begin][..], &[RotationStep::Begin, RotationStep::Finish]] {
+        let rotated = after_steps(&first, Rotated::Ca, steps);
+        let mut own = rotated.clone();
+        own.remove(CA);
+        assert_eq!(conflicting_key(&first, &own, &|_| false), Some(CA));
+        assert_eq!(conflicting_key(&rotated, &own, &|_| false), None);
+        assert_eq!(newest(&rotated, &own, true, &|_| false), rotated);
+    }
+}
+
+#[test]
 fn newer_ca_does_not_decide_for_the_service_account_key() {
     let first = first_files();
     let own = after_steps(&first, Rotated::Ca, &[RotationStep::Begin, RotationStep::Finish]);

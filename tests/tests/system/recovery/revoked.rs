@@ -47,6 +47,8 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
     for (rotation, lost_files) in [
         ("rotate-service-account-key", &["store/store.json"][..]),
         ("rotate-service-account-key", &["tls/sa.key"]),
+        ("rotate-service-account-key", &["store/store.json", "tls/ca.crt"]),
+        ("rotate-ca", &["token", "tls/ca.crt", "tls/ca.key", "tls/sa.key", "tls/known.json"]),
         ("rotate-ca", &["store/store.json", "token"]),
     ] {
         xebec(&master.kubeconfig(), &["certificate", rotation])?;
