@@ -490,8 +490,9 @@ fn follow_settings(
 
 fn keep_heartbeat(store: Store, resolved: &ResolvedConfig, api: SocketAddr, stop: CancellationToken) -> JoinHandle<()> {
     let (name, check) = (resolved.node_name.clone(), resolved.health.check("master-lease", TASK_FIX));
+    let reads = api_server::quorum_check(&resolved.health);
     tokio::spawn(check.supervise(stop.clone(), move || {
-        masters::keep_heartbeat(store.clone(), name.clone(), api, stop.clone()).map(anyhow::Ok)
+        masters::keep_heartbeat(store.clone(), name.clone(), api, reads.clone(), stop.clone()).map(anyhow::Ok)
     }))
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use control_plane::LivingMasters;
 use futures::future::{join_all, select_ok};
-use health::Health;
+use health::{Check, Health};
 use raft_store::{
     Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
     WatchRequest, Watcher,
@@ -41,11 +41,14 @@ const NO_TLS: &[u8] = b"\r\n\r\n\r\n";
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Keeps this master's heartbeat key alive until `stop` is cancelled. It then revokes the lease, so that nobody waits for it to expire.
-pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, stop: CancellationToken) {
+///
+/// The lease is renewed only while `reads`, the readiness check of the store, passes. A renewal needs only the leader, so it also succeeds
+/// on a master that applies no entries.
+pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, reads: Check, stop: CancellationToken) {
     let (store, mut lease) = (store.with_reserve(), 0);
     let keeping = async {
         loop {
-            if let Err(error) = keep_one(&store, &name, api, &mut lease).await {
+            if let Err(error) = keep_one(&store, &name, api, &reads, &mut lease).await {
                 tracing::debug!(%error, "master lease lost; acquiring a new one");
                 tokio::time::sleep(RETRY).await;
             }
@@ -64,7 +67,7 @@ fn has_stepped_back(store: &Store) -> bool {
 
 /// Creates this master's heartbeat key, and renews the key's lease until the lease is lost or this master withdraws from serving because
 /// its disk is low on space. In the latter case, the lease is left to expire.
-async fn keep_one(store: &Store, name: &str, api: SocketAddr, lease: &mut i64) -> Result<(), Error> {
+async fn keep_one(store: &Store, name: &str, api: SocketAddr, reads: &Check, lease: &mut i64) -> Result<(), Error> {
     if has_stepped_back(store) {
         store.put(super::versions::record(name)).await?;
         while has_stepped_back(store) {
@@ -85,6 +88,9 @@ async fn keep_one(store: &Store, name: &str, api: SocketAddr, lease: &mut i64) -
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !has_stepped_back(store) {
         ticks.tick().await;
+        if !reads.passes() {
+            continue;
+        }
         // A master that ran under the same name by mistake has taken the key along with its own lease.
         let is_gone = || store.range_serializable(&own).is_ok_and(|found| found.kvs.is_empty());
         if store.lease_keep_alive(*lease).await?.ttl <= 0 || is_gone() {
@@ -263,8 +269,31 @@ mod tests {
             }
             stop.cancel();
         };
-        let both =
-            futures::future::join(keep_heartbeat(store.clone(), "a".to_owned(), api, stop.clone()), delete_twice);
+        let reads = api_server::quorum_check(&Health::default());
+        let heartbeat = keep_heartbeat(store.clone(), "a".to_owned(), api, reads, stop.clone());
+        let both = futures::future::join(heartbeat, delete_twice);
+        tokio::time::timeout(Duration::from_secs(30), Box::pin(both)).await.unwrap();
+        store.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn master_has_no_heartbeat_while_its_reads_fail() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(raft_store::Config::new(dir.path())).await.unwrap();
+        let (api, stop) = (SocketAddr::from(([127, 0, 0, 1], 6443)), CancellationToken::new());
+        let reads = api_server::quorum_check(&Health::default());
+        let fail_and_recover = async {
+            let keys = RangeRequest { range: KeyRange::prefix(PREFIX), ..RangeRequest::default() };
+            for outcome in [Ok(()), Err("the disk hangs"), Ok(())] {
+                reads.record(&outcome);
+                while store.range_serializable(&keys).unwrap().kvs.is_empty() == outcome.is_ok() {
+                    tokio::time::sleep(RENEW_EVERY).await;
+                }
+            }
+            stop.cancel();
+        };
+        let heartbeat = keep_heartbeat(store.clone(), "a".to_owned(), api, reads.clone(), stop.clone());
+        let both = futures::future::join(heartbeat, fail_and_recover);
         tokio::time::timeout(Duration::from_secs(30), Box::pin(both)).await.unwrap();
         store.shutdown().await;
     }
