@@ -72,6 +72,16 @@ impl Deadlines {
         }
     }
 
+    /// Resets the leases to their full TTL when a leader regains its quorum, without which nobody could renew them. Those that are being
+    /// revoked are left out, because the term has not changed, so their revocation may still be committed.
+    fn resume(&mut self, now: Instant) {
+        for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| !lease.ending) {
+            self.order.remove(&(lease.deadline, *id));
+            lease.deadline = later(now, lease.ttl);
+            self.order.insert((lease.deadline, *id));
+        }
+    }
+
     /// Returns up to `max` expired leases, and marks them as being revoked.
     fn take_expired(&mut self, now: Instant, max: usize) -> Vec<i64> {
         invariant(self.order.len() <= self.leases.len(), "a lease has at most one deadline");
@@ -199,16 +209,19 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Watches leadership; while leading, proposes to revoke expired leases.
+    /// Watches leadership; while leading a quorum, proposes to revoke expired leases.
     pub async fn run(&self, mut leadership: watch::Receiver<Leadership>, proposals: Arc<Proposals>) {
         let mut revoking = FuturesUnordered::new();
-        let mut leads = false;
+        let mut before = Leadership::default();
         loop {
-            let now_leads = leadership.borrow_and_update().is_leader;
-            if now_leads && !leads {
+            let now = *leadership.borrow_and_update();
+            let leads = now.is_leader && now.leader.is_some();
+            if now.is_leader && !before.is_leader {
                 self.deadlines.lock().renew_all(Instant::now());
+            } else if leads && before.leader.is_none() {
+                self.deadlines.lock().resume(Instant::now());
             }
-            leads = now_leads;
+            before = now;
             let wake = if leads && revoking.len() < limits::MAX_EXPIRED_PER_PROPOSAL {
                 self.deadlines.lock().next()
             } else {
@@ -304,5 +317,8 @@ mod tests {
         assert_eq!(deadlines.renew(1, at(14)), None, "its time is over even before it was taken");
         deadlines.renew_all(at(20));
         assert_eq!(deadlines.next(), Some(at(25)));
+        assert_eq!(deadlines.take_expired(at(25), 9), [2]);
+        deadlines.resume(at(40));
+        assert_eq!((deadlines.renew(2, at(40)), deadlines.next()), (None, Some(at(50))));
     }
 }

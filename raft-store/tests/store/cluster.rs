@@ -142,6 +142,21 @@ async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_outlasts_a_lost_quorum_under_the_same_leader() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let leader = cluster.leader(None).await;
+    let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    // Its shorter log keeps it from being elected when it returns.
+    cluster.abort(behind).await;
+    let lease = cluster.member(leader).lease_grant(LeaseGrantRequest { id: 0, ttl: 6 }).await.unwrap();
+    cluster.switch.cut(&cluster.url(other));
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    cluster.start(behind).await;
+    assert_eq!(cluster.member(leader).lease_keep_alive(lease.id).await.unwrap().ttl, 6);
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_added_to_a_five_member_cluster_is_promoted_only_on_request() {
     let mut cluster = Cluster::bootstrap(5).await;
     let url = free_url();
