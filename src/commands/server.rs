@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::ServerArgs;
 use crate::cli::security::Security;
 use crate::logging;
-use config::{control_plane_config, follower, leadership, security_for};
+use config::{control_plane_config, follower, security_for};
 use lifetime::Lifetime;
 
 /// The master's names and addresses, with the defaults detected for those that the flags do not set.
@@ -322,7 +322,7 @@ async fn start(
     let history = journal::prepare(args, &store, &versions, &mut extensions);
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
     let embedded = Arc::new(EmbeddedStore::new(store.clone(), server.to_owned(), versions));
-    let terms = leadership(&store, lifetime.backoff.clone());
+    let terms = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
     let control_plane = ControlPlane::start(config, pki.clone(), embedded, terms, living.clone(), extensions).await?;
     lifetime.tasks.spawn(lifetime.backoff.clone().run(store.clone(), living.clone(), lifetime.shutdown.clone()));
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);

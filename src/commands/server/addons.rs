@@ -6,7 +6,7 @@ use control_plane::ControlPlane;
 use futures::FutureExt;
 use raft_store::Store;
 
-use super::{Lifetime, ResolvedConfig, leadership};
+use super::{Lifetime, ResolvedConfig};
 use crate::cli::ServerArgs;
 
 pub(super) fn start(
@@ -16,7 +16,7 @@ pub(super) fn start(
     control_plane: &ControlPlane,
     lifetime: &Lifetime,
 ) {
-    let leadership = leadership(store, lifetime.backoff.clone());
+    let leadership = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
     let store = store.clone();
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let helm = addons::HelmConfig {

@@ -2,11 +2,10 @@
 //! plane's Kubernetes version or feature gates no longer match those of the cluster.
 
 use anyhow::Result;
-use control_plane::{ControlPlaneConfig, Leadership, LivingMasters};
+use control_plane::{ControlPlaneConfig, LivingMasters};
 use features::Features;
 use masters::kubernetes_version::Follower;
-use masters::{fence_of_term, settings};
-use tokio::sync::watch;
+use masters::settings;
 
 use super::{ResolvedConfig, address};
 use crate::cli::security::Security;
@@ -41,27 +40,6 @@ pub(super) fn follower(
         living: living.clone(),
         check,
     }
-}
-
-/// Converts the store's Raft leadership to the control plane's `Leadership`. Its value is the write fence of the current term while this
-/// member leads and `backoff` has elapsed, and `None` otherwise.
-pub(super) fn leadership(store: &raft_store::Store, backoff: masters::CrashLoopBackoff) -> Leadership {
-    let mut source = store.leadership();
-    let fence = |now: &raft_store::Leadership| now.is_leader.then(|| fence_of_term(now.term));
-    let (sender, leadership) = watch::channel(None);
-    tokio::spawn(async move {
-        backoff.elapsed().await;
-        source.mark_changed();
-        while source.changed().await.is_ok() {
-            let now = fence(&source.borrow_and_update());
-            sender.send_if_modified(|known| {
-                let differs = *known != now;
-                known.clone_from(&now);
-                differs
-            });
-        }
-    });
-    leadership
 }
 
 pub(super) fn control_plane_config(
