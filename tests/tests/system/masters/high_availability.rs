@@ -440,6 +440,9 @@ fn several_masters_can_run_at_one_ip_address_on_different_ports() -> Result<()> 
             let token = xebec(&["token", "create", "--role=server", &check])?;
             let first = format!("--join=https://{}:6443", host.address);
             join = vec![first, format!("--token={}", token.trim())];
+            // This attempt must not cost the quorum that the next join needs.
+            let flags = [join[0].as_str(), join[1].as_str(), "--store-peer-port=2390", "--store-client-port=0"];
+            contains(&refused(&host, "same-port", tempfile::tempdir()?.path(), &flags)?, "--https-port")?;
         }
     }
     let program = kubectls().into_iter().next_back().context("no kubectl")?;
