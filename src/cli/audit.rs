@@ -22,7 +22,7 @@ pub struct AuditArgs {
     /// directory].
     #[arg(long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub audit_log_path: Option<PathBuf>,
-    /// Size in megabytes at which the audit log is rotated.
+    /// Size in megabytes at which the audit log is rotated; 0 turns rotation off.
     #[arg(long, value_name = "MB", default_value_t = 10)]
     pub audit_log_maxsize: u64,
     /// Days after which rotated audit logs are deleted; 0 keeps them.

@@ -36,7 +36,7 @@ pub struct AuditConfig {
     pub policy_file: Option<PathBuf>,
     /// The path of the log file. `-` is standard output, and an empty path disables the log.
     pub path: PathBuf,
-    /// The size in megabytes at which the log file is rotated.
+    /// The size in megabytes at which the log file is rotated. With 0, it is never rotated.
     pub max_size_megabytes: u64,
     /// The age in days at which rotated files are deleted. With 0, they are never deleted for their age.
     pub max_age_days: u64,

@@ -4,7 +4,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
+use jiff::civil::DateTime;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
@@ -31,6 +32,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_WAIT: Duration = Duration::from_millis(5);
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The format of the time in the name of a rotated file.
+const BACKUP_TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 enum Message {
     Line(Vec<u8>),
@@ -162,11 +165,8 @@ impl Output {
         if config.path == Path::new("-") {
             return Ok(Self::Standard);
         }
-        if let Some(folder) = config.path.parent() {
-            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        }
-        let (file, size) = open(&config.path)?;
-        Ok(Self::File(LogFile { config: config.clone(), file, size }))
+        let (file, inode) = open(&config.path)?;
+        Ok(Self::File(LogFile { config: config.clone(), file, inode }))
     }
 
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
@@ -185,39 +185,53 @@ impl Output {
 struct LogFile {
     config: AuditConfig,
     file: File,
-    size: u64,
+    inode: Inode,
 }
 
-/// Opens the log file, and returns it with its size. Only its owner may read it, because it shows every user's actions.
-fn open(path: &Path) -> io::Result<(File, u64)> {
+/// The device and the inode number of a file.
+type Inode = (u64, u64);
+
+/// Opens the log file, and returns it with its inode. Only its owner may read it, because it shows every user's actions.
+fn open(path: &Path) -> io::Result<(File, Inode)> {
+    if let Some(folder) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-    let size = file.metadata()?.len();
-    Ok((file, size))
+    let metadata = file.metadata()?;
+    Ok((file, (metadata.dev(), metadata.ino())))
 }
 
 impl LogFile {
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        let length = lines.len() as u64;
-        let limit = self.config.max_size_megabytes.max(1).saturating_mul(MEGABYTE);
-        if self.size > 0 && self.size + length > limit {
+        // Another program, such as logrotate, may have moved, deleted or truncated the file.
+        let size = match fs::metadata(&self.config.path) {
+            Ok(found) if (found.dev(), found.ino()) == self.inode => found.len(),
+            _ => {
+                (self.file, self.inode) = open(&self.config.path)?;
+                self.file.metadata()?.len()
+            }
+        };
+        let limit = self.config.max_size_megabytes.saturating_mul(MEGABYTE);
+        if limit > 0 && size > 0 && size + lines.len() as u64 > limit {
             self.rotate()?;
         }
-        self.file.write_all(lines)?;
-        self.size += length;
-        Ok(())
+        self.file.write_all(lines)
     }
 
     fn rotate(&mut self) -> io::Result<()> {
         let path = &self.config.path;
         let backup = backup_name(path, Timestamp::now());
         fs::rename(path, &backup)?;
-        (self.file, self.size) = open(path)?;
+        (self.file, self.inode) = open(path)?;
         if self.config.compress
             && let Err(error) = compress(&backup)
         {
             tracing::warn!(%error, "failed to compress a rotated audit log");
         }
-        self.forget_old()
+        if let Err(error) = self.forget_old() {
+            tracing::warn!(%error, "failed to delete old audit logs");
+        }
+        Ok(())
     }
 
     fn forget_old(&self) -> io::Result<()> {
@@ -264,7 +278,7 @@ fn parts(path: &Path) -> (String, String) {
 /// Returns the name of a rotated file in upstream's format, such as `audit-2026-01-02T03-04-05.678.log`.
 fn backup_name(path: &Path, now: Timestamp) -> PathBuf {
     let (stem, extension) = parts(path);
-    let time = now.strftime("%Y-%m-%dT%H-%M-%S%.3f");
+    let time = now.strftime(BACKUP_TIME);
     path.with_file_name(format!("{stem}{time}{extension}"))
 }
 
@@ -277,7 +291,7 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
     let is_backup = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let middle = name.strip_prefix(&stem).and_then(|n| n.trim_end_matches(".gz").strip_suffix(&extension));
-        middle.is_some_and(|time| time.starts_with(|c: char| c.is_ascii_digit()))
+        middle.is_some_and(|time| DateTime::strptime(BACKUP_TIME, time).is_ok())
     };
     let paths = fs::read_dir(directory)?.map(|entry| entry.map(|e| e.path()));
     let paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
@@ -288,18 +302,53 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn full_audit_log_files_are_rotated_and_the_oldest_are_deleted() {
-        let directory = tempfile::tempdir().expect("directory");
-        let config = AuditConfig {
+    fn config(path: PathBuf) -> AuditConfig {
+        AuditConfig {
             policy_file: None,
-            path: directory.path().join("audit.log"),
+            path,
             max_size_megabytes: 1,
             max_age_days: 0,
             max_backups: 2,
             compress: false,
             webhook: None,
-        };
+        }
+    }
+
+    #[test]
+    fn audit_log_continues_at_its_path_after_another_program_has_changed_the_file() {
+        let changes: [fn(&Path) -> io::Result<()>; 4] = [
+            |path| fs::rename(path, path.with_extension("1")),
+            |path| fs::remove_file(path).and_then(|()| fs::write(path, "")),
+            |path| fs::write(path, ""),
+            |path| fs::remove_dir_all(path.parent().expect("a directory")),
+        ];
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("logs/audit.log");
+        let mut output = Output::open(&config(path.clone())).expect("opens");
+        let line = vec![b'x'; 700 << 10];
+        for change in changes {
+            change(&path).expect("changed");
+            output.write(&line).expect("written");
+            assert_eq!(fs::read(&path).expect("there").len(), line.len());
+            assert!(backups(&path).expect("listed").is_empty());
+        }
+    }
+
+    #[test]
+    fn audit_log_with_a_maximum_size_of_zero_is_not_rotated() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        let mut output = Output::open(&AuditConfig { max_size_megabytes: 0, ..config(path.clone()) }).expect("opens");
+        let line = vec![b'x'; 700 << 10];
+        output.write(&line).expect("written");
+        output.write(&line).expect("written");
+        assert_eq!(fs::read(&path).expect("there").len(), 2 * line.len());
+    }
+
+    #[test]
+    fn full_audit_log_files_are_rotated_and_the_oldest_are_deleted() {
+        let directory = tempfile::tempdir().expect("directory");
+        let config = config(directory.path().join("audit.log"));
         for day in 1..=3 {
             let old = directory.path().join(format!("audit-2020-01-0{day}T00-00-00.000.log"));
             fs::write(old, "old").expect("write");
@@ -335,6 +384,7 @@ mod tests {
         let path = directory.path().join("audit.log");
         let backup = backup_name(&path, Timestamp::now());
         fs::write(&backup, "line").expect("written");
+        fs::write(directory.path().join("audit-2023-archive.log"), "mine").expect("written");
         compress(&backup).expect("compressed");
         let packed = backup.with_extension("log.gz");
         let text = flate2::read::GzDecoder::new(File::open(&packed).expect("there"));
