@@ -128,6 +128,11 @@ impl Auditor {
         self.0.log.webhook.clone()
     }
 
+    /// Returns why the log's last events were lost, if they were.
+    pub fn recent_loss(&self) -> Option<String> {
+        self.0.log.loss.recent_cause()
+    }
+
     /// Waits until everything that was recorded before is written.
     pub async fn flush(&self) {
         self.0.log.flush().await;

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use health::LastFailure;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use parking_lot::Mutex;
@@ -46,6 +47,8 @@ pub(super) struct Log {
     queue: mpsc::Sender<Message>,
     /// The total size in bytes of the audit log lines that wait to be written.
     bytes: Arc<AtomicUsize>,
+    /// Why the last lines were lost, if they were.
+    pub(super) loss: Arc<LastFailure>,
     pub(super) webhook: Option<Arc<WebhookBackend>>,
 }
 
@@ -55,9 +58,11 @@ impl Log {
         let output = Output::open(config).map_err(failed)?;
         let (queue, lines) = mpsc::channel(QUEUE_LIMIT);
         let bytes = Arc::new(AtomicUsize::new(0));
-        let writer = LogWriter { state: Arc::new(Mutex::new((lines, output))), bytes: bytes.clone() };
+        let loss = Arc::new(LastFailure::default());
+        let writer =
+            LogWriter { state: Arc::new(Mutex::new((lines, output))), bytes: bytes.clone(), loss: loss.clone() };
         let webhook = config.webhook.clone().map(|config| Arc::new(WebhookBackend::new(config)));
-        Ok((Self { queue, bytes, webhook }, writer))
+        Ok((Self { queue, bytes, loss, webhook }, writer))
     }
 
     /// Queues a line for the audit log. The line must end with its line feed.
@@ -74,6 +79,7 @@ impl Log {
             return;
         }
         self.bytes.fetch_sub(length, Ordering::Relaxed);
+        self.loss.set("audit events are dropped, because the log is written too slowly".into());
         ERRORS.with([]).inc();
         if ERRORS.with([]).get() == 1 {
             tracing::error!("audit log queue is full; dropping events");
@@ -92,6 +98,7 @@ impl Log {
 #[derive(Clone)]
 pub(crate) struct LogWriter {
     state: Arc<Mutex<(mpsc::Receiver<Message>, Output)>>,
+    loss: Arc<LastFailure>,
     bytes: Arc<AtomicUsize>,
 }
 
@@ -104,7 +111,7 @@ impl LogWriter {
         let spawned = thread.spawn(move || {
             let _ = ended.send(catch_unwind(AssertUnwindSafe(|| {
                 let (lines, output) = &mut *self.state.lock();
-                write(lines, &self.bytes, output);
+                write(lines, &self.bytes, &self.loss, output);
             })));
         });
         if let Err(error) = spawned {
@@ -118,7 +125,7 @@ impl LogWriter {
     }
 }
 
-fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut Output) {
+fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, loss: &LastFailure, output: &mut Output) {
     let mut batch = Vec::new();
     while let Some(message) = lines.blocking_recv() {
         let mut waiting = Vec::new();
@@ -137,6 +144,9 @@ fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut 
         if let Err(error) = output.write(&batch) {
             ERRORS.with([]).inc();
             tracing::error!(%error, "failed to write audit log; events are lost");
+            loss.set(format!("audit events are lost, because the log cannot be written: {error}"));
+        } else if !batch.is_empty() {
+            loss.clear();
         }
         let is_behind = batch.len() >= BATCH_BYTES;
         batch.clear();
@@ -343,6 +353,22 @@ mod tests {
         output.write(&line).expect("written");
         output.write(&line).expect("written");
         assert_eq!(fs::read(&path).expect("there").len(), 2 * line.len());
+    }
+
+    #[tokio::test]
+    async fn lost_audit_events_are_reported_until_one_is_written() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        let (log, writer) = Log::open(&config(path.clone())).expect("opens");
+        drop(writer.spawn());
+        fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).expect("replaced");
+        log.write(b"lost\n".to_vec());
+        log.flush().await;
+        assert!(log.loss.recent_cause().is_some());
+        fs::remove_dir(&path).expect("removed");
+        log.write(b"kept\n".to_vec());
+        log.flush().await;
+        assert_eq!(log.loss.recent_cause(), None);
     }
 
     #[test]

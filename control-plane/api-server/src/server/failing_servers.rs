@@ -1,4 +1,5 @@
-//! Reports the store, aggregated APIs and conversion webhooks when they fail requests. Admission reports its own webhooks.
+//! Reports the store, aggregated APIs and conversion webhooks when they fail requests, and the audit log when it loses events.
+//! Admission reports its own webhooks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 const WRITES_FIX: &str = "check the leader's disk and log, and the network between the masters, including its MTU";
 const AGGREGATED_FIX: &str =
     "see the cause with `kubectl describe apiservice`, and start its server or delete the APIService";
+const AUDIT_FIX: &str = "check the disk and the permissions of `--audit-log-path`";
 const CONVERSION_FIX: &str = "start the webhook's server, or correct `spec.conversion` of the CRD";
 
 /// Keeps the health checks up to date. Never returns.
@@ -46,4 +48,7 @@ pub(super) fn report(core: &Core) {
     core.health.check("aggregated-apis", AGGREGATED_FIX).record_causes(core.aggregator.problems());
     let causes = converters(core).into_iter().filter_map(|converter| converter.last_failure.recent_cause());
     core.health.check("conversion-webhooks", CONVERSION_FIX).record_causes(causes);
+    if let Some(audit) = &core.audit {
+        core.health.check("audit-events", AUDIT_FIX).record_causes(audit.recent_loss());
+    }
 }
