@@ -53,6 +53,7 @@ pub(crate) struct Query {
     pub grace_period_seconds: Option<i64>,
     pub propagation_policy: Option<String>,
     pub orphan_dependents: Option<bool>,
+    pub uid: String,
     pub ignores_read_errors: bool,
 }
 
@@ -123,6 +124,7 @@ impl Query {
                 "gracePeriodSeconds" => query.grace_period_seconds = number(text)?,
                 "propagationPolicy" => query.propagation_policy = Some(value.into_owned()),
                 IGNORE_READ_ERRORS => query.ignores_read_errors = query_bool(text),
+                "uid" => query.uid = value.into_owned(),
                 "orphanDependents" => query.orphan_dependents = Some(query_bool(text)),
                 // Unknown names are not remembered, so `seen` stays short.
                 _ => continue,

@@ -89,3 +89,16 @@ async fn delete_with_an_empty_segment_or_a_mistyped_option_is_rejected_for_each_
     }
     assert_eq!(server.get("/api/v1/namespaces/services").await.expect("kept"), kept);
 }
+
+#[tokio::test]
+async fn delete_without_a_body_takes_its_preconditions_from_the_query() {
+    let server = start().await;
+    let all = "/api/v1/namespaces/default/configmaps";
+    for field in ["uid", "resourceVersion"] {
+        let created = server.post(all, &json!({"metadata": {"name": "a"}})).await.expect("created");
+        for (value, expected) in [("1", Some(409)), (created["metadata"][field].as_str().expect("set"), None)] {
+            let outcome = server.delete(&format!("{all}/a?{field}={value}"), &Value::Null).await;
+            assert_eq!(outcome.err().map(|status| status.code), expected, "{field}");
+        }
+    }
+}

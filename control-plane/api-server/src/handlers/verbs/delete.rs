@@ -56,7 +56,12 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: Re
 pub(super) async fn options(cx: &Context, body: RequestBody) -> Result<DeleteOptions, Status> {
     let body = body.read().await?;
     if body.is_empty() {
-        return crate::endpoints::options::delete_options(None, &cx.query, cx.features);
+        let mut options = crate::endpoints::options::delete_options(None, &cx.query, cx.features)?;
+        let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        options.uid = given(&cx.query.uid);
+        // For a collection, the parameter is the version of the list.
+        options.resource_version = given(&cx.query.resource_version).filter(|_| cx.info.is_named);
+        return Ok(options);
     }
     let (value, _) = decoding::parse(cx.content_type(), &body, &OPTIONS, cx.features)?;
     crate::endpoints::options::delete_options(Some(&value), &cx.query, cx.features)
