@@ -63,12 +63,20 @@ eventually kubectl wait -n kube-system helmchart/old --for condition=Ready
 echo '{"apiVersion": "helm.cattle.io/v1", "kind": "HelmChartConfig", "metadata": {"name": "old", "namespace": "kube-system"},
     "spec": {"valuesContent": "name: upgraded"}}' >m1/var/lib/xebec/server/manifests/config.yaml
 eventually kubectl get configmap -n kube-system upgraded-2
+echo "max-pods: 250" | put m3/etc/xebec/server.yaml
 on m3 xebec migrate control-plane --apply --join "https://$SUBNET.11:6443" --token "$(on m1 xebec token create --role server)"
+prints NotFound kubectl get node second
 
 step "changing the nodes over"
 on m2 xebec migrate node --apply --token "$(on m1 xebec token create)" -- --max-pods 20
 for machine in m1 m1 m3; do on $machine xebec migrate node --apply; done
+prints 'would run twice' on m1 xebec migrate control-plane --apply
+prints 'would run twice' on m2 timeout 60 xebec agent --config /etc/xebec/agent.yaml
+on m1 systemctl restart xebec-server
+eventually prints 'would run twice' on m1 xebec status
 for machine in m1 m3 m2; do reboot_machine $machine; done
+on m2 xebec migrate node --apply
+on m2 xebec install agent
 for pod in vpn vip-{pi,second,small}; do eventually kubectl exec "$pod" -- sleep 0; done
 prints '250 250 20' kubectl get nodes -o 'jsonpath={.items[*].status.capacity.pods}'
 prints inactive on m2 systemctl is-active k3s-agent

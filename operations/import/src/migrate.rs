@@ -87,11 +87,16 @@ fn survey(part: Part, own: OwnFlags) -> Result<Plan> {
 /// Adjusts the plan so that it does not overwrite settings that an earlier step or the operator has put into Xebec's configuration.
 fn keep_installed_settings(plan: &mut Plan) -> Result<()> {
     let file = plan.service.config_file();
+    // The file alone shows no earlier step: the operator may have written it, or `xebec uninstall` may have left it.
+    let is_installed = file.exists() && unit::is_enabled(&plan.service.name());
     if file.exists() {
         let installed = Configuration::WithDropIns(&file).entries(&plan.role().flags)?;
         plan.settings.flags.retain(|flag| !installed.contains_key(&flag.name));
         plan.note(format!("the settings that {} has already stay as they are", file.display()));
-    } else if plan.part == Part::ControlPlane {
+        let disables_agent = installed.get("disable-agent").and_then(|(_, value)| value.as_bool()) == Some(true);
+        plan.is_node_migrated = is_installed && !disables_agent;
+    }
+    if plan.part == Part::ControlPlane && !is_installed {
         plan.settings.flags.push(Setting::switch("disable-agent"));
     }
     if (plan.part, plan.service) == (Part::Node, Service::SERVER) {

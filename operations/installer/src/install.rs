@@ -173,6 +173,9 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
         service.role
     );
     ensure!(!args.cluster_reset, "--cluster-reset runs once: use `xebec cluster reset`");
+    if role.node.is_some() && !args.no_start {
+        machine::pending_reboot::check()?;
+    }
     match DataDisk::new(service, Some(&service.config_file()), &role.data_dir).check() {
         Err(Missing::Data { .. } | Missing::Elsewhere { .. }) if role.token.is_some() && role.master.is_some() => {}
         Err(missing) => bail!("{missing}: {}", missing.fix()),

@@ -8,6 +8,7 @@ pub mod data_disk;
 mod detect;
 pub mod health_socket;
 mod master_addresses;
+pub mod pending_reboot;
 pub mod process;
 pub mod service;
 

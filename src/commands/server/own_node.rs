@@ -103,6 +103,7 @@ fn spawn(
         let linked = check_links(&volumes);
         let agent = node::run(config.clone(), None, stop.clone());
         async move {
+            machine::pending_reboot::check()?;
             linked.map_err(|missing| anyhow!("{missing}: {}", missing.fix()))?;
             agent.await.map_err(|error| anyhow!(health::describe(&error)))
         }

@@ -80,6 +80,15 @@ fn plan_for_an_agent_can_be_read_before_a_token_exists() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn migrated_agent_does_not_start_before_the_reboot() -> Result<()> {
+    ensure_root_in_sandbox()?;
+    fs::write("/run/xebec-reboot-required", "")?;
+    let started = run(Command::new(binary()?).args(["agent", "--server", "https://127.0.0.1:1"]), "")?;
+    ensure!(!started.success);
+    contains(&started.stderr, "reboot this machine")
+}
+
 const CLAIM: &str = "
 apiVersion: v1
 kind: Pod

@@ -44,6 +44,8 @@ pub struct Plan {
     pub(super) settings: Translated,
     /// The steps that the operator must take before the plan can be applied.
     pub(super) preconditions: Vec<String>,
+    /// Whether an earlier step has already installed Xebec as this machine's node.
+    pub(super) is_node_migrated: bool,
     files: Vec<NewFile>,
     own: OwnFlags,
 }
@@ -56,6 +58,7 @@ impl Plan {
             service: if is_master { Service::SERVER } else { Service::AGENT },
             settings: Translated::default(),
             preconditions: Vec::new(),
+            is_node_migrated: false,
             files: Vec::new(),
             own,
         }
@@ -176,6 +179,9 @@ impl Plan {
 
     /// Writes the plan's files. Each is written atomically, so a second run completes an interrupted one.
     pub fn write_files(&self, data_dir: &Path) -> Result<()> {
+        if self.part == Part::Node && !self.is_node_migrated {
+            machine::pending_reboot::record()?;
+        }
         for file in &self.files {
             let target = data_dir.join(&file.target);
             if !target.exists() {

@@ -83,8 +83,13 @@ impl Unit {
     }
 
     pub fn is_enabled(&self) -> bool {
-        Path::new(&format!("/etc/systemd/system/multi-user.target.wants/{}.service", self.name)).exists()
+        is_enabled(self.name)
     }
+}
+
+/// Returns whether the service `name` starts at boot.
+pub fn is_enabled(name: &str) -> bool {
+    Path::new(&format!("/etc/systemd/system/multi-user.target.wants/{name}.service")).exists()
 }
 
 /// Parses the `KEY=VALUE` lines of a file. A backslash at the end of a line continues it.
