@@ -53,6 +53,7 @@ async fn replace(options: Options, part: Part, given: &MachineArgs, join: Option
     if !plan.is_to_apply(options)? {
         return Ok(());
     }
+    installer::install::create_config_dir()?;
     plan.write_files(&role.data_dir)?;
     install::run(installation).await?;
     plan.disable_old_service()

@@ -68,7 +68,8 @@ on m3 xebec migrate control-plane --apply --join "https://$SUBNET.11:6443" --tok
 prints NotFound kubectl get node second
 
 step "changing the nodes over"
-on m2 xebec migrate node --apply --token "$(on m1 xebec token create)" -- --max-pods 20
+(umask 077 && on m2 xebec migrate node --apply --token "$(on m1 xebec token create)" -- --max-pods 20)
+prints 755 on m2 stat -c %a /etc/xebec
 for machine in m1 m1 m3; do on $machine xebec migrate node --apply; done
 prints 'would run twice' on m1 xebec migrate control-plane --apply
 prints 'would run twice' on m2 timeout 60 xebec agent --config /etc/xebec/agent.yaml

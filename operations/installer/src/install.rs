@@ -184,7 +184,8 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
     data_dir::check(&role.data_dir)
 }
 
-fn create_config_dir() -> Result<()> {
+/// Creates the directory of the configuration files, unless it exists.
+pub fn create_config_dir() -> Result<()> {
     if !Path::new(CONFIG_DIR).exists() {
         fs::create_dir_all(CONFIG_DIR)?;
         // Whatever the umask is, users must reach the kubeconfig of --write-kubeconfig-mode.
