@@ -128,15 +128,23 @@ fn shim_socket(bundle: &Path) -> Option<PathBuf> {
     path.split('"').next().map(PathBuf::from)
 }
 
+/// Returns the state directory in `parent` that is mounted at `former`. After a move of the agent's directory, it is still named after the
+/// old path.
+fn state_mounted_at(former: &Path, parent: &Path) -> Option<PathBuf> {
+    let entries = std::fs::read_dir(parent).ok()?.flatten();
+    entries.map(|entry| entry.path()).find(|state| same_file(state, former))
+}
+
 /// Removes containerd's state directory below `/run`, as a reboot would. containerd and its shims must have exited.
 pub fn remove_state(agent_dir: &Path) -> io::Result<()> {
     default_socket::unlink(&agent_dir.join("containerd"));
     let (state, former) = state_paths(agent_dir);
-    if same_file(&state, &former) {
+    if let Some(mounted) = state_mounted_at(&former, Path::new(PARENT)) {
         // 0.2.0 may have mounted root filesystems by this path.
         let former = former.canonicalize()?;
         mounts::unmount_below(&former)?;
         mounts::cleanup_mount_point(&former)?;
+        clear(&mounted)?;
     }
     clear(&state)?;
     // Other agents may still use it.
@@ -150,6 +158,19 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+
+    #[test]
+    fn mounted_state_is_found_whatever_its_name() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join(name);
+        for directory in ["run/old", "run/new", "unmounted"] {
+            std::fs::create_dir_all(at(directory)).unwrap();
+        }
+        // The link stands for the bind mount.
+        std::os::unix::fs::symlink("run/old", at("mounted")).unwrap();
+        let found = ["mounted", "unmounted", "missing"].map(|name| state_mounted_at(&at(name), &at("run")));
+        assert_eq!(found, [Some(at("run/old")), None, None]);
+    }
 
     #[test]
     fn state_of_running_shims_is_found_after_a_move_behind_a_link() {
