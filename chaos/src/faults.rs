@@ -1,6 +1,7 @@
 //! The faults that can be injected into a cluster, their schedule as derived from a seed, and their injection.
 
 mod act;
+mod followers;
 mod hogs;
 mod links;
 mod on_node;
@@ -73,6 +74,7 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::SecondInterface, "second-interface"),
     (Kind::DeadWebhook, "dead-webhook"),
     (Kind::SecondCluster, "second-cluster"),
+    (Kind::FollowersDown, "followers-down"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -188,6 +190,8 @@ pub enum Kind {
     DeadWebhook,
     /// Another cluster on the LAN wants an address that this one announces, and this one's cables are out for a moment.
     SecondCluster,
+    /// All followers are down for longer than a lease lasts, while the leader stays.
+    FollowersDown,
 }
 
 impl fmt::Display for Kind {
@@ -208,8 +212,9 @@ impl FromStr for Kind {
 }
 
 impl Kind {
-    pub fn all() -> impl Iterator<Item = Self> {
-        KINDS.iter().map(|(kind, _)| *kind)
+    /// Returns the faults of `--faults mixed`. A change of this list changes the schedule of every seed.
+    pub fn mixed() -> impl Iterator<Item = Self> {
+        KINDS.iter().map(|(kind, _)| *kind).filter(|kind| *kind != Self::FollowersDown)
     }
 
     /// Returns whether the fault sets up, observes and reverts a situation of its own. It begins in a recovered cluster, and runs alone.
@@ -238,7 +243,7 @@ impl Kind {
             | Self::NodeFullInodes
             | Self::NodeClock => Some(Target::Node),
             Self::Restore | Self::DeadWebhook | Self::SecondCluster => Some(Target::Random),
-            Self::Provision | Self::WitnessAhead => Some(Target::Leader),
+            Self::Provision | Self::WitnessAhead | Self::FollowersDown => Some(Target::Leader),
             _ => self.is_scenario().then_some(Target::Node),
         }
     }

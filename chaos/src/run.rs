@@ -35,7 +35,7 @@ pub struct RunArgs {
     /// The components that the test cluster runs. They also decide which workload the clients run.
     #[arg(long, value_enum, default_value_t = Level::Store)]
     pub level: Level,
-    /// The faults to inject: names separated by commas, or `mixed` for all that this machine can inject.
+    /// The faults to inject: names separated by commas, or `mixed` for all that this machine can inject, except `followers-down`.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "mixed")]
     pub faults: Vec<String>,
     /// At the level `operations`, perform these procedures in this order, instead of random procedures for the duration of --minutes.
@@ -241,7 +241,7 @@ impl RunArgs {
         } else if self.is_upgrade() || self.level == Level::Operations {
             Vec::new()
         } else {
-            Kind::all().collect()
+            Kind::mixed().collect()
         };
         let mut kinds = Vec::new();
         let mut left_out = Vec::new();

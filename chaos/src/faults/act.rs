@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, hogs, on_node, partial, stalls, surroundings, symptoms, witness};
+use super::{Kind, Step, Strike, Target, followers, hogs, on_node, partial, stalls, surroundings, symptoms, witness};
 use crate::cluster::{Cluster, Level, ask};
 use crate::history::{Exhaustion, Recovery};
 use crate::observe::{FaultRecord, Observed};
@@ -245,6 +245,7 @@ impl Nemesis {
             Kind::FullInodes => fill(cluster, targets, Resource::Inodes),
             Kind::Restore => restore(cluster, targets[0], until).await,
             Kind::WitnessAhead => witness::leave_ahead(cluster, strike.random).await,
+            Kind::FollowersDown => followers::take_down(cluster, targets[0], strike.random).await,
             Kind::Members => replace(cluster, targets[0]).await,
             Kind::RollingRestart => rolling_restart(cluster).await,
             Kind::Flap => flap(cluster, targets, until, drops).await,

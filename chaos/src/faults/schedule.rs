@@ -72,7 +72,13 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
 fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,
-        Kind::Members | Kind::RollingRestart | Kind::All | Kind::Provision | Kind::Restore | Kind::WitnessAhead
+        Kind::Members
+            | Kind::RollingRestart
+            | Kind::All
+            | Kind::Provision
+            | Kind::Restore
+            | Kind::WitnessAhead
+            | Kind::FollowersDown
     ) || kind.is_scenario()
 }
 
@@ -87,7 +93,7 @@ mod tests {
 
     #[test]
     fn fault_schedule_is_deterministic_for_a_seed_and_contains_every_kind_of_fault() {
-        let kinds: Vec<Kind> = Kind::all().collect();
+        let kinds: Vec<Kind> = Kind::mixed().collect();
         let length = Duration::from_secs(600);
         let steps = schedule(7, length, &kinds);
         assert_eq!(steps, schedule(7, length, &kinds));
