@@ -51,6 +51,7 @@ impl Detour {
             }
             Self::LoseKeyFiles => {
                 let lose = |file| all_on(FIRST, [Action::Damage(file), restore()]);
+                let lose_and_start = |file| all_on(FIRST, [Action::Damage(file), Action::Repair, restore()]);
                 let saved = vec![Action::Snapshot.on(FIRST)];
                 [
                     saved,
@@ -59,6 +60,9 @@ impl Detour {
                     lose(Damage::TokenFile),
                     lose(Damage::SigningKey),
                     lose(Damage::CaFile),
+                    lose_and_start(Damage::SigningKey),
+                    lose_and_start(Damage::CaFile),
+                    lose_and_start(Damage::TokenFile),
                 ]
                 .concat()
             }
