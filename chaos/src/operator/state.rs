@@ -21,7 +21,7 @@ pub struct Machine {
     pub installed_build: String,
     /// The build that the last upgrade has replaced.
     pub previous_build: String,
-    /// Whether the machine is unplugged, or has a typo in its configuration.
+    /// Whether the machine is unplugged, has a typo in its configuration, or has replaced its server token.
     pub is_impaired: bool,
     /// The names of the pods that run more than once on this machine.
     pub duplicate_pods: String,
