@@ -97,10 +97,17 @@ fn is_unreachable(node: &Node) -> bool {
     taints(node).iter().any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
 }
 
+/// Returns whether the node has reported that it knows the spec of this terminating pod. If not, it may act on longer tolerations.
+fn is_spec_observed(pod: &Pod) -> bool {
+    let observed = pod.status.as_ref().and_then(|status| status.observed_generation);
+    // A node that runs the pod knows its first generation, and the deletion has added one.
+    pod.metadata.generation.unwrap_or(1) - 1 <= observed.unwrap_or(0).max(1)
+}
+
 /// Returns the time by which an unreachable node that fences itself has certainly terminated the pod. That is the latest time at which the
 /// node's agent starts to terminate the pod, plus the pod's grace period.
 fn fenced_at(pod: &Pod, node: &Node) -> Option<Timestamp> {
-    let mut all = taints(node).iter().filter(|_| is_fencing(node));
+    let mut all = taints(node).iter().filter(|_| is_fencing(node) && is_spec_observed(pod));
     let unreachable = all.find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
     let since = unreachable.time_added.as_ref()?.0;
     let tolerated = SignedDuration::from_secs(toleration_seconds(pod, unreachable)?);
@@ -260,6 +267,19 @@ mod tests {
         check("true", 0, 10, Some("2026-01-01T00:59:50Z"));
         check("true", 0, 1, Some("2026-01-01T00:59:45Z"));
         check("false", 0, 10, None);
+    }
+
+    #[test]
+    fn pod_is_not_deleted_if_its_self_fencing_node_has_missed_an_edit() {
+        let node = json!({"metadata": {"annotations": {SELF_FENCE: "true"}}, "spec": {"taints": [
+            {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
+        let node: Node = serde_json::from_value(node).expect("a node");
+        for (generation, observed, expect) in [(2, 0, true), (2, 1, true), (3, 2, true), (3, 1, false), (3, 0, false)] {
+            let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z", "generation": generation},
+                "spec": {"containers": []}, "status": {"observedGeneration": observed}});
+            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            assert_eq!(fenced_at(&pod, &node).is_some(), expect, "{generation} {observed}");
+        }
     }
 
     #[test]
