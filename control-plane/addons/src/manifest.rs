@@ -14,6 +14,9 @@ use sha2::{Digest, Sha256};
 
 use crate::objects::ObjectId;
 
+/// The annotation whose value `keep` stops Helm from deleting an object. An upgrade reads it from the live object, and `helm uninstall`
+/// from the manifest.
+pub const RESOURCE_POLICY: &str = "helm.sh/resource-policy";
 /// The maximum size of a manifest file, and of its objects as JSON.
 pub const MAX_BYTES: u64 = 32 << 20;
 /// The maximum size of a compressed manifest. A Secret holds 1 MiB, and the list of objects needs part of that.
@@ -87,13 +90,18 @@ impl Manifest {
 }
 
 /// Parses the YAML that Helm has rendered into objects. Duplicate keys are accepted here, although they are an error in a manifest file.
+/// The items of a list lose their resource policy, because `helm uninstall` reads only that of the whole document.
 pub fn rendered(text: &str) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     for (line, document) in documents(text) {
         let parsed = api_server::parse_yaml(document.as_bytes());
         let (value, _) = parsed.map_err(|error| ManifestError::Syntax(error.to_string()))?;
         if !value.kind().is_empty() {
+            let (first, is_kept) = (objects.len(), value.annotation(RESOURCE_POLICY) == Some("keep"));
             collect(line, value, &mut objects)?;
+            for object in objects.iter_mut().skip(first).filter(|_| !is_kept) {
+                object.remove_field(&["metadata", "annotations", RESOURCE_POLICY]);
+            }
         }
     }
     Ok(objects)
@@ -222,6 +230,14 @@ mod tests {
         ] {
             assert_eq!(Manifest::parse(&text).unwrap().digest, plain.digest, "{text}");
         }
+    }
+
+    #[test]
+    fn resource_policy_of_an_item_in_a_rendered_list_is_ignored() {
+        let kept = r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "annotations": {"helm.sh/resource-policy": "keep"}}}"#;
+        let objects = rendered(&format!("{kept}\n---\nkind: List\nitems:\n- {kept}")).unwrap();
+        let policies: Vec<_> = objects.iter().map(|object| object.annotation(RESOURCE_POLICY)).collect();
+        assert_eq!(policies, [Some("keep"), None]);
     }
 
     #[test]

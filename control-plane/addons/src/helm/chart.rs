@@ -16,8 +16,9 @@ use super::error::ChartError;
 use super::guard::{self, Guard};
 use super::inputs::{self, Inputs, Source};
 use super::program::{Helm, Operation};
-use super::release::{RESOURCE_POLICY, Release, Revision};
+use super::release::{Release, Revision};
 use super::{GROUP, HelmConfig, Key, RESYNC, write};
+use crate::manifest::RESOURCE_POLICY;
 use crate::objects::Api;
 use crate::traefik::HOW_TO_ADJUST;
 

@@ -13,14 +13,11 @@ use serde_json::{Value, json};
 
 use super::error::ChartError;
 use super::write;
-use crate::manifest::{self, MAX_BYTES};
+use crate::manifest::{self, MAX_BYTES, RESOURCE_POLICY};
 use crate::objects::{Api, ObjectId};
 use crate::prune::Pruner;
 use crate::prune_exemptions::Reason;
 
-/// The annotation whose value `keep` stops Helm from deleting an object. An upgrade reads it from the live object, and `helm uninstall`
-/// from the manifest.
-pub const RESOURCE_POLICY: &str = "helm.sh/resource-policy";
 /// The maximum number of revisions that are read for one release. Helm keeps ten by default, and any number on request.
 const MAX_REVISIONS: usize = 1000;
 const PAGE: usize = 10;
@@ -213,17 +210,18 @@ impl Revision {
         Ok(fields(&self.content()?, "version").filter_map(Value::as_i64).max())
     }
 
-    /// Returns the existing objects of this Helm revision whose deletion may lose data. Objects that the chart already protects with
-    /// `helm.sh/resource-policy: keep` are left out.
+    /// Returns the existing objects of this Helm revision whose deletion may lose data. Objects that have `helm.sh/resource-policy: keep`
+    /// both in the manifest and in the cluster are left out.
     pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
         let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
         let mut pruner = Pruner::new(&mut api);
+        let has_keep = |object: &Value| object.annotation(RESOURCE_POLICY) == Some("keep");
         for (id, object) in self.objects()? {
-            if object.annotation(RESOURCE_POLICY) != Some("keep")
-                && let Some((path, live)) = pruner.api.find(&id).await?
+            if let Some((path, live)) = pruner.api.find(&id).await?
+                && !(has_keep(&object) && has_keep(&live))
                 && let Some(reason) = pruner.risk_to_data(&id, &live).await?
             {
-                let is_kept = live.annotation(RESOURCE_POLICY) == Some("keep");
+                let is_kept = has_keep(&live);
                 found.push(DataObject { id: ObjectId::of(&live), path, reason, is_kept });
             }
         }

@@ -23,7 +23,7 @@ data: {shown: "{{ .Release.Revision }}:{{ .Values.a }}:{{ .Values.b }}:{{ .Value
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: "{{ . }}"}
+metadata: {name: "{{ . }}"{{ if eq . "unmarked" }}, annotations: {helm.sh/resource-policy: keep} {{ end }} }
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi} } }
 {{ end }}
 {{ if .Values.elsewhere }}
@@ -119,12 +119,14 @@ fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_c
     kubectl.run_with(&format!("{login} --from-file=values=/dev/stdin"), "b: secret")?;
     let spec = json!({
         "chart": "app", "repo": format!("http://127.0.0.1:{port}"), "authSecret": {"name": "shop"}, "targetNamespace": "default",
-        "valuesContent": "{a: own, b: own, c: own, claims: [one, two]}", "valuesSecrets": [{"name": "shop", "keys": ["values"]}], "set": {"c": "x,y"},
+        "valuesContent": "{a: own, b: own, c: own, claims: [one, two, unmarked]}", "valuesSecrets": [{"name": "shop", "keys": ["values"]}], "set": {"c": "x,y"},
     });
     let manifests = folder(setup.cluster.data_dir())?;
     fs::write(manifests.join("shop.yaml"), object("HelmChart", "shop", spec).to_string())?;
     setup.shows("shop", "1:own:secret:x,y")?;
     fs::write(manifests.join("shop.yaml.skip"), "")?;
+    setup.has_status("shop", "Deployed")?;
+    kubectl.run("annotate pvc unmarked helm.sh/resource-policy-")?;
 
     let configure = |values| setup.apply(&object("HelmChartConfig", "shop", json!({"values": values})));
     setup.apply(&object("HelmChartConfig", "traefik", json!({"values": {"a": "b"}})))?;
@@ -141,7 +143,7 @@ fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_c
 
     kubectl.run("delete helmchart -n kube-system shop --wait=false")?;
     setup.has_status("shop", "helm uninstall -n default shop")?;
-    prints(kubectl, "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}", "one two")?;
+    prints(kubectl, "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}", "one two unmarked")?;
     let uids = "get configmap/shop pvc/one pvc/two -o jsonpath={..metadata.uid}";
     let before = kubectl.run(uids)?;
     setup.sh("helm uninstall -n default shop")?;
