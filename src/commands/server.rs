@@ -348,13 +348,14 @@ async fn start(
     pre_shared::start(issuer, &control_plane, pki.clone(), health, lifetime);
     journal::maintain(history, health, lifetime);
     masters::warn_about_two(&store);
-    show_metrics(&store, front, living, &control_plane, resolved, lifetime);
+    show_metrics(&store, front, living.clone(), &control_plane, resolved, lifetime);
     // Not before the store holds the cluster's keys.
     let flush_backup = saving.map(|tasks| start_backups(tasks, lifetime));
     let api = SocketAddr::new(resolved.advertise_address, port);
     let master = api_vip::master(args, resolved.own_address);
+    let cluster = api_vip::Cluster { store: store.clone(), living, client: control_plane.admin() };
     Ok(Running {
-        api_vip: api_vip::start(master, health, settings, store.clone(), pki, control_plane.admin(), stop.clone()),
+        api_vip: api_vip::start(master, health, settings, cluster, pki, stop.clone()),
         control_plane,
         agent,
         node_shutdown,

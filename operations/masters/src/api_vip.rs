@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, ensure};
 use api_client::Client;
+use control_plane::LivingMasters;
 use health::{Check, Health};
 use k8s_openapi::api::core::v1::Namespace;
 use node::VirtualIp;
@@ -15,9 +16,11 @@ use pki::Pki;
 use raft_store::Store;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::{copy, settings};
+use crate::{copy, hand_over, settings};
 
+const CHECK: &str = "api-vip";
 const FIX: &str = "fix the cause on this master; until then it hands leadership, and with it the address, to another";
 
 /// The master's addresses, network interface and privileges, which decide whether it can hold the virtual IP.
@@ -72,25 +75,17 @@ fn is_local_failure(error: &anyhow::Error) -> bool {
     !matches!(error.downcast_ref(), Some(AnnounceError::InUse(..)))
 }
 
-/// Decides when a leader that cannot hold the virtual IP passes leadership to another master.
-#[derive(Default)]
-struct Handover {
-    is_done: bool,
-}
-
-impl Handover {
-    /// Returns whether to pass leadership on now. That happens once for each period in which this master is unable to hold the virtual IP,
-    /// so that leadership does not circulate forever if no master can hold it.
-    fn is_due(&mut self, leads: bool, is_unable: bool) -> bool {
-        let is_due = leads && is_unable && !self.is_done;
-        self.is_done = is_unable && (self.is_done || is_due);
-        is_due
-    }
+/// This master's view of its cluster.
+pub struct Cluster {
+    pub store: Store,
+    pub living: LivingMasters,
+    pub client: Client,
 }
 
 struct Holder {
     master: Master,
     store: Store,
+    living: LivingMasters,
     pki: Pki,
     check: Check,
     cluster_uid: OnceLock<String>,
@@ -103,16 +98,16 @@ pub fn start(
     master: Master,
     health: &Health,
     settings: settings::Current,
-    store: Store,
+    Cluster { store, living, client }: Cluster,
     pki: Pki,
-    client: Client,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let holder = Arc::new(Holder {
         master,
         store,
+        living,
         pki,
-        check: health.check("api-vip", FIX),
+        check: health.check(CHECK, FIX),
         cluster_uid: OnceLock::new(),
         stop: stop.clone(),
     });
@@ -134,7 +129,8 @@ impl Holder {
     }
 
     async fn run(self: Arc<Self>, mut settings: settings::Current) -> Result<()> {
-        let (mut leadership, mut handover) = (self.store.leadership(), Handover::default());
+        let mut leadership = self.store.leadership();
+        let mut handover: Option<AbortOnDropHandle<()>> = None;
         let mut certified = None;
         let mut address = None;
         while !self.stop.is_cancelled() {
@@ -157,8 +153,8 @@ impl Holder {
             if !leads || is_unable {
                 release(&mut address).await;
             }
-            if handover.is_due(leads, is_unable) {
-                self.store.hand_over().await;
+            if is_unable != handover.is_some() {
+                handover = is_unable.then(|| AbortOnDropHandle::new(tokio::spawn(self.clone().hand_over())));
             }
             match outcome {
                 Err(error) if !is_unable => {
@@ -176,6 +172,10 @@ impl Holder {
         }
         release(&mut address).await;
         Ok(())
+    }
+
+    async fn hand_over(self: Arc<Self>) {
+        hand_over::run(&self.store, &self.living, CHECK).await;
     }
 
     /// Takes or renews the virtual IP if this master is the leader (`leads`). Otherwise, it only checks that this master could take the
@@ -210,23 +210,6 @@ async fn release(address: &mut Option<VirtualIp>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn leader_that_cannot_hold_the_virtual_ip_passes_leadership_on_once_until_it_recovers() {
-        let mut handover = Handover::default();
-        let steps = [
-            (true, false, false),
-            (false, true, false),
-            (true, true, true),
-            (false, true, false),
-            (true, true, false),
-            (false, false, false),
-            (true, true, true),
-        ];
-        for (step, (leads, is_unable, expected)) in steps.into_iter().enumerate() {
-            assert_eq!(handover.is_due(leads, is_unable), expected, "step {step}");
-        }
-    }
 
     #[test]
     fn virtual_ip_at_which_the_api_would_not_listen_is_rejected() {

@@ -2,8 +2,6 @@
 //!
 //! A process that is killed records nothing. So a file counts the crash in advance, and is removed once it has not happened.
 
-mod hand_over;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +12,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+
+use crate::hand_over;
 
 const FILE: &str = "controller-crashes";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -64,7 +64,7 @@ impl CrashLoopBackoff {
 
     /// Waits for the delay, and then counts crashes until `stop` is cancelled. Call it once the API is served.
     pub async fn run(self, store: Store, living: LivingMasters, stop: CancellationToken) {
-        self.run_with(store.leadership(), hand_over::run(&store, &living), stop).await;
+        self.run_with(store.leadership(), hand_over::run(&store, &living, "controller-backoff"), stop).await;
     }
 
     async fn run_with(

@@ -31,6 +31,7 @@ mod embedded_store;
 mod encryption;
 mod endpoint;
 mod fencing;
+mod hand_over;
 mod heartbeat;
 mod import;
 mod join;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 use masters::api_vip::Master;
-pub(super) use masters::api_vip::start;
+pub(super) use masters::api_vip::{Cluster, start};
 
 use crate::cli::ServerArgs;
 

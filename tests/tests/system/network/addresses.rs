@@ -112,6 +112,28 @@ fn kubectl_keeps_working_through_the_masters_virtual_ip() -> Result<()> {
         }
         ready_nodes(&master.kubectl()?, 0)?;
     }
+    virtual_ip_reaches_the_only_master_that_can_hold_it(&masters, vip)
+}
+
+/// Lets each master in turn be the only one in the subnet of the virtual IP. A route keeps the others connected.
+fn virtual_ip_reaches_the_only_master_that_can_hold_it(masters: &[Machine], vip: Ipv4Addr) -> Result<()> {
+    let ip = |master: &Machine, words: &str| run(master.host.command("ip").args(words.split(' ')), "")?.ok();
+    let set_prefix = |master: &Machine, old: u8, new: u8| {
+        ip(master, &format!("address add {}/{new} dev eth0", master.host.address))?;
+        ip(master, &format!("address delete {}/{old} dev eth0", master.host.address))
+    };
+    for master in masters {
+        ip(master, &format!("route add {}/24 dev eth0 metric 9", beside(master, 0)))?;
+        set_prefix(master, 24, 32)?;
+    }
+    for master in masters {
+        set_prefix(master, 32, 24)?;
+        eventually("the only master that can hold the address has it", WAIT_TIMEOUT, || {
+            ensure!(has(master, vip)?);
+            Ok(())
+        })?;
+        set_prefix(master, 24, 32)?;
+    }
     Ok(())
 }
 

@@ -1,6 +1,6 @@
-//! Passes leadership from a master whose controllers are delayed to one that can run them.
+//! Passes leadership from a master that cannot do a part of the leader's work to one that can.
 //!
-//! Each delayed master keeps a key under a lease, so that two of them do not pass leadership back and forth.
+//! Each such master keeps a key under a lease, so that two with the same failing check do not pass leadership back and forth.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use control_plane::LivingMasters;
 use raft_store::{Error, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, Store};
 use tokio::time::{Instant, sleep};
 
-const PREFIX: &str = "/xebec/controller-backoff/";
 const TTL_SECONDS: i64 = 5;
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long a master is passed over after a transfer to it. It may have failed, or given leadership back because its disk is nearly full.
@@ -30,32 +29,41 @@ impl Transfers {
     }
 }
 
-fn key(member: u64) -> Bytes {
-    format!("{PREFIX}{member:x}").into()
+fn prefix(check: &str) -> String {
+    format!("/xebec/{check}/")
 }
 
-/// Marks this master as delayed, and transfers leadership whenever it has it. Never returns.
-pub(super) async fn run(store: &Store, living: &LivingMasters) {
+fn key(check: &str, member: u64) -> Bytes {
+    format!("{}{member:x}", prefix(check)).into()
+}
+
+/// Marks this master as failing the health check named `check`, and transfers leadership whenever it has it. Never returns.
+pub(crate) async fn run(store: &Store, living: &LivingMasters, check: &str) {
     let store = store.with_reserve();
     let mut transfers = Transfers::default();
     loop {
-        if let Err(error) = under_one_lease(&store, living, &mut transfers).await {
-            tracing::debug!(%error, "failed to hand the controllers to another master; retrying");
+        if let Err(error) = under_one_lease(&store, living, check, &mut transfers).await {
+            tracing::debug!(%error, "failed to hand leadership to another master; retrying");
         }
         sleep(PERIOD).await;
     }
 }
 
-async fn under_one_lease(store: &Store, living: &LivingMasters, transfers: &mut Transfers) -> Result<(), Error> {
+async fn under_one_lease(
+    store: &Store,
+    living: &LivingMasters,
+    check: &str,
+    transfers: &mut Transfers,
+) -> Result<(), Error> {
     let lease = store.lease_grant(LeaseGrantRequest { id: 0, ttl: TTL_SECONDS }).await?.id;
-    store.put(PutRequest { key: key(store.status().member_id), lease, ..PutRequest::default() }).await?;
+    store.put(PutRequest { key: key(check, store.status().member_id), lease, ..PutRequest::default() }).await?;
     while store.lease_keep_alive(lease).await?.ttl > 0 {
         if store.leader().is_leader
-            && let Some(successor) = transfers.choose(&candidates(store, living).await?, Instant::now())
+            && let Some(successor) = transfers.choose(&candidates(store, living, check).await?, Instant::now())
         {
             tracing::info!(
                 to = format_args!("{successor:x}"),
-                "this master's controllers are delayed: transferring leadership"
+                "this master fails the check {check}: transferring leadership"
             );
             store.move_leader(successor).await?;
         }
@@ -64,15 +72,16 @@ async fn under_one_lease(store: &Store, living: &LivingMasters, transfers: &mut 
     Ok(())
 }
 
-/// Returns the voters that serve the API, keep up with the leader, and are not delayed.
-async fn candidates(store: &Store, living: &LivingMasters) -> Result<Vec<u64>, Error> {
-    let delayed = store.range(RangeRequest { range: KeyRange::prefix(PREFIX), ..RangeRequest::default() }).await?.kvs;
+/// Returns the voters that serve the API, keep up with the leader, and do not fail `check`.
+async fn candidates(store: &Store, living: &LivingMasters, check: &str) -> Result<Vec<u64>, Error> {
+    let marks =
+        store.range(RangeRequest { range: KeyRange::prefix(prefix(check)), ..RangeRequest::default() }).await?.kvs;
     let health = store.health().members;
     let found = store.status().members.into_iter().filter(|member| {
         !member.is_learner
             && living.borrow().contains_key(&member.name)
             && health.iter().any(|one| one.id == member.id && one.is_useful())
-            && delayed.iter().all(|mark| mark.key != key(member.id))
+            && marks.iter().all(|mark| mark.key != key(check, member.id))
     });
     Ok(found.map(|member| member.id).collect())
 }
