@@ -88,7 +88,7 @@ impl Forwarder {
     }
 
     /// Answers `query` from the cache, or else by asking the upstream resolvers one after the other. Returns `None` if none of them
-    /// answers. The response has the query's ID.
+    /// answers. The response has the query's ID. As in libc, SERVFAIL or REFUSED is final only if no other resolver does better.
     pub(super) async fn ask(&self, query: &[u8], transport: Transport, host: &ResolvConf) -> Option<Vec<u8>> {
         if let Some(known) = self.cached(query, transport) {
             return Some(known);
@@ -99,14 +99,21 @@ impl Forwarder {
         if attempts.iter().any(|resolver| resolver.loops.catch_probe(query)) {
             return None;
         }
-        for resolver in attempts {
+        let (count, mut rejection) = (attempts.len() / ATTEMPTS, None::<Vec<u8>>);
+        for (attempt, resolver) in attempts.into_iter().enumerate() {
+            // Resolvers are asked again only if none has responded.
+            if attempt >= count && rejection.is_some() {
+                break;
+            }
             let mut response = resolver.ask(query, transport).await;
             // The client may have turned to TCP because of our limit for UDP, which a resolver without TCP need not have.
             if response.is_none() && transport == Transport::Tcp && !self.options.force_tcp {
                 let over_udp = resolver.ask(query, Transport::Udp).await;
                 response = over_udp.filter(|response| !is_truncated(response));
             }
-            if let Some(mut response) = response {
+            if response.as_deref().is_some_and(|bytes| matches!(code_label(bytes), "SERVFAIL" | "REFUSED")) {
+                rejection = rejection.or(response);
+            } else if let Some(mut response) = response {
                 // As with CoreDNS's `cache 30`, clients keep it no longer than the cache does.
                 limit_ttls(&mut response, MAX_TTL_SECONDS);
                 self.answers.insert(query, transport, &response, Instant::now());
@@ -116,6 +123,6 @@ impl Forwarder {
                 break;
             }
         }
-        None
+        rejection
     }
 }

@@ -16,6 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct Upstream {
     silent: AtomicBool,
+    error: parking_lot::Mutex<Option<ResponseCode>>,
     /// The number of address queries that this resolver has received.
     asked: AtomicUsize,
 }
@@ -26,6 +27,9 @@ impl Upstream {
         let query = request.queries.first()?;
         let is_address = query.query_type() == RecordType::A;
         self.asked.fetch_add(usize::from(is_address), Relaxed);
+        if let Some(code) = *self.error.lock() {
+            return encode(&failure(&request, code), &request, transport);
+        }
         let is_big = query.name().to_ascii().starts_with("big");
         let mut reply = failure(&request, ResponseCode::NoError);
         reply.add_answers((0..if is_big { 200 } else { 1 }).map(|n| {
@@ -136,6 +140,25 @@ async fn unresponsive_upstream_dns_resolver_is_skipped_until_it_recovers() {
     let page = crate::dns::cluster_dns_metrics();
     let failures = format!(r#"coredns_proxy_healthcheck_failures_total{{proxy_name="forward",to="{a}"}}"#);
     assert!(page.contains(&failures), "{page}");
+}
+
+#[tokio::test]
+async fn next_dns_resolver_is_asked_after_servfail_or_refused_but_not_after_nxdomain() {
+    use ResponseCode::{NXDomain, NoError, Refused, ServFail};
+    let ((first, a), (second, b)) = (Upstream::start().await, Upstream::start().await);
+    let client = start(Ipv4Addr::LOCALHOST.into(), &[], &format!("forward . {a} {b} {{ policy sequential }}"));
+    for (name, of_first, of_second, expected) in [
+        ("a.example.", ServFail, None, NoError),
+        ("b.example.", Refused, None, NoError),
+        ("c.example.", NXDomain, None, NXDomain),
+        ("d.example.", Refused, Some(ServFail), Refused),
+    ] {
+        *first.error.lock() = Some(of_first);
+        *second.error.lock() = of_second;
+        let response = client.ask(name, RecordType::A, Transport::Udp).await;
+        assert_eq!(response.metadata.response_code, expected, "{name}");
+        assert_eq!(first.asked.swap(0, Relaxed), 1, "{name}");
+    }
 }
 
 #[tokio::test]
