@@ -5,6 +5,7 @@
 
 mod announce;
 mod dns;
+mod host_ports;
 mod pod_addresses;
 mod policy;
 mod routes;
@@ -80,6 +81,8 @@ struct Shared {
     /// The network information that this node's Node object should have.
     published: watch::Sender<Option<Published>>,
     balancing: watch::Sender<Balancing>,
+    /// The host ports that pods have reported, and the saved ones of pods that have yet to report.
+    host_ports: watch::Sender<Vec<HostPort>>,
     saved_nodes: Checkpoint,
     saved_services: Checkpoint,
     service_cidrs: ServiceCidrs,
@@ -98,6 +101,7 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
             at_internal_ip: config.service_proxy && config.load_balancer,
             ..Balancing::default()
         }),
+        host_ports: watch::Sender::new(Vec::new()),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),
         saved_services: Checkpoint::new(&config.agent_dir, crate::services::CHECKPOINT),
         service_cidrs: ServiceCidrs::load(&config),
@@ -109,6 +113,8 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
     supervise(tasks, shared, "pod-network-task", Shared::pod_network);
     supervise(tasks, shared, "routes-task", Shared::routes);
     dns::start(tasks, shared);
+    let own = shared.clone();
+    tasks.spawn(stop.clone().run_until_cancelled_owned(async move { own.follow_host_ports().await }));
     service_proxy::start(tasks, shared);
     if config.load_balancer {
         // It is not dropped at `stop`, but leaves its addresses to the kernel.
@@ -170,7 +176,7 @@ impl Shared {
         let services = || {
             self.network.services.synced().then(|| Saved {
                 services: self.network.services.masters_snapshot(),
-                host_ports: self.network.host_ports.borrow().clone(),
+                host_ports: self.host_ports.borrow().clone(),
             })
         };
         let nodes = || self.nodes.borrow().clone();

@@ -1,7 +1,9 @@
 //! Lets the agent register its pods with the NetworkPolicy enforcer, and wait until their policy rules are in the kernel. It also reads the
 //! counters of denied packets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,6 +100,13 @@ impl PolicyGate {
             own.generation += u64::from(changes);
             changes
         });
+    }
+
+    /// Returns the addresses of the sandboxes on the bridge whose pods are not registered.
+    pub(crate) fn unregistered_addresses(&self, cni_results: &Path) -> BTreeSet<IpAddr> {
+        let mut sandboxes = super::sandboxes::read(cni_results);
+        sandboxes.retain(|sandbox| !self.own.borrow().pods.contains_key(&sandbox.uid));
+        sandboxes.into_iter().flat_map(|sandbox| sandbox.ips).collect()
     }
 
     /// Calls `visit` with the registered pods, at once and after each change. Never returns.

@@ -250,6 +250,12 @@ impl HostPort {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 
+    /// Returns whether this host port takes the same traffic as `other`.
+    pub(crate) fn replaces(&self, other: &HostPort) -> bool {
+        let key = |port: &HostPort| (port.host_ip, port.host_port, port.protocol, port.pod_ip.is_ipv4());
+        key(self) == key(other)
+    }
+
     fn is_in(&self, family: IpFamily) -> bool {
         let mut addresses = self.address().into_iter().chain([self.pod_ip]);
         addresses.all(|ip| IpFamily::of(ip) == family)

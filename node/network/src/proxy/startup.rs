@@ -73,11 +73,10 @@ impl Startup {
     /// Returns the host ports to serve while the agent starts: the `known` ones, followed by any others that its previous run saved. The
     /// saved ports of the cluster DNS are left out, because the DNS reports its current ones at once.
     pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: &[IpAddr]) -> Vec<HostPort> {
-        let key = |port: &HostPort| (port.host_ip, port.host_port, port.protocol, port.pod_ip.is_ipv4());
         let saved = self
             .host_ports
             .iter()
-            .filter(|saved| !cluster_dns.contains(&saved.pod_ip) && known.iter().all(|port| key(port) != key(saved)));
+            .filter(|saved| !cluster_dns.contains(&saved.pod_ip) && !known.iter().any(|port| port.replaces(saved)));
         known.iter().chain(saved).cloned().collect()
     }
 }

@@ -36,7 +36,7 @@ async fn rules(shared: Arc<Shared>) -> TaskResult {
         let inputs = ProxyInputs {
             services: network.services.clone(),
             saved: shared.saved_services.load(),
-            host_ports: network.host_ports.clone(),
+            host_ports: shared.host_ports.subscribe(),
             node: network.local_node.clone(),
             health: shared.proxy_health.clone(),
             check: shared.check("proxy", KERNEL_FIX),
