@@ -58,7 +58,7 @@ async fn informer_passes_its_filter_to_the_watch_as_a_field_selector() {
     let informers = Informers::new(Arc::new(NarrowWatches));
     let pods = informers.named::<Pod>("a");
     informers.wait_synced().await;
-    assert_eq!(pods.list().len(), 2);
+    assert_eq!((pods.list_namespace("ns").len(), pods.list_namespace("other").len()), (1, 1));
 }
 
 struct Name(String);
