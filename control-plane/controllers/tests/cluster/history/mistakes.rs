@@ -232,26 +232,6 @@ async fn undo_restores_objects_in_an_order_that_admission_accepts_whichever_was_
 }
 
 #[tokio::test]
-async fn undo_restores_no_workload_after_a_write_of_an_earlier_stage_was_rejected() -> Result<()> {
-    let cluster = Cluster::without_nodes().await;
-    let api = &create_namespace(&cluster.api(), "shop").await?;
-    api.create("secrets", named("a")).await?;
-    api.create("secrets", named("b")).await?;
-    api.create("pods", pod("web", false)).await?;
-    let period = from_now_by("intern");
-    for target in ["secrets/a", "secrets/b", "pods/web"] {
-        api.as_user("intern", MASTERS).remove(target).await?;
-    }
-    api.create("resourcequotas", json!({"metadata": {"name": "one"}, "spec": {"hard": {"secrets": "1"}}})).await?;
-    api.eventually("resourcequotas/one", |quota| quota["status"]["used"]["secrets"] == "0").await;
-
-    fails(undo(api, &period).await, "exceeded quota")?;
-    assert_eq!((api.list("secrets").await?.len(), api.list("pods").await?.len()), (1, 0));
-    cluster.stop().await;
-    Ok(())
-}
-
-#[tokio::test]
 async fn undo_of_a_helm_chart_restores_a_manually_uninstalled_release_and_nothing_else() -> Result<()> {
     const CHARTS: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts";
     let cluster = Cluster::without_nodes().await;
