@@ -84,6 +84,8 @@ impl Driver {
                 let first = self.proposals.next_timeout();
                 alarm = first.map(|at| Box::pin(sleep_until(at)));
             }
+            // A command that cannot be submitted yet must still time out.
+            let awaits_commands = submitted.len() < limits::MAX_ENTRIES_IN_FLIGHT || alarm.is_none();
             tokio::select! {
                 biased;
                 Some((submission, verdict)) = submitted.next() => match verdict {
@@ -112,7 +114,7 @@ impl Driver {
                 () = gathered(&gathering), if gathers => if let Some(gathering) = &mut gathering {
                     gathering.record_end(self.proposals.waiting());
                 },
-                () = self.proposals.arrived.notified(), if submitted.len() < limits::MAX_ENTRIES_IN_FLIGHT => {}
+                () = self.proposals.arrived.notified(), if awaits_commands => {}
                 changed = self.leadership.changed() => if changed.is_err() { return },
                 () = until(pause), if pause.is_some() => {}
                 () = rings(&mut alarm), if alarm.is_some() => {

@@ -142,6 +142,22 @@ async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_times_out_behind_entries_that_no_quorum_commits() {
+    let cluster = Cluster::bootstrap(3).await;
+    let leader = cluster.leader(None).await;
+    let store = cluster.member(leader);
+    cluster.switch.cut(&cluster.url(leader));
+    // The pauses give each write an entry of its own.
+    let in_flight = (0..limits::MAX_ENTRIES_IN_FLIGHT as u64).map(|turn| async move {
+        tokio::time::sleep(Duration::from_millis(20 * turn)).await;
+        try_put(store, "in flight", "").await.unwrap_err();
+    });
+    futures::future::join_all(in_flight).await;
+    assert_eq!(within(try_put(store, "queued", "")).await, Err(Error::Timeout));
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_outlasts_a_lost_quorum_under_the_same_leader() {
     let mut cluster = Cluster::bootstrap(3).await;
     let leader = cluster.leader(None).await;
