@@ -181,7 +181,9 @@ pub async fn watch_leadership(
         leads.store(now.is_leader, Ordering::SeqCst);
         let before = *leadership.borrow();
         let changed = leadership.send_if_modified(|current| std::mem::replace(current, now) != now);
-        if changed && now.is_leader {
+        if changed && now.is_leader && now.leader.is_none() {
+            tracing::warn!(term = now.term, "this member is the Raft leader, but no quorum responds");
+        } else if changed && now.is_leader {
             tracing::info!(term = now.term, "this member became the Raft leader");
         } else if changed && before.leader != now.leader {
             let leader = now.leader.map(|leader| format!("{leader:x}"));
