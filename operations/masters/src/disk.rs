@@ -61,10 +61,14 @@ async fn report(store: &Store, server: &Path, check: &Check, space: &Check) {
     }
 }
 
+pub(crate) fn is_unresponsive(disk: &DiskStatus) -> bool {
+    disk.age > STALE_AFTER || disk.hung.is_some()
+}
+
 /// Returns the cause and the fix of the disk's problem, if it has one.
 fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     let path = server.display();
-    if disk.age > STALE_AFTER || disk.hung.is_some() {
+    if is_unresponsive(disk) {
         let cause = format!("the disk of {path} has not responded for several seconds");
         return Some((cause, "check that disk, and the kernel log".to_owned()));
     }

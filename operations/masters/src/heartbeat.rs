@@ -3,11 +3,13 @@
 //! A new leader resets every lease to its full TTL, so the lease of a previous leader that has failed would last too long. The new leader
 //! therefore probes each master once, and keeps probing those that did not respond for as long as their key exists.
 //!
-//! A master that is low on disk space keeps no key, as long as the other masters can serve without it, so that clients go to them.
+//! A master keeps no key while it cannot read or its disk hangs, so that clients go to the other masters. The same holds while it is low on
+//! disk space, as long as the others can serve without it.
 //!
 //! Upstream: `pkg/controlplane/reconcilers/lease.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,7 +19,7 @@ use control_plane::LivingMasters;
 use futures::future::{join_all, select_ok};
 use health::{Check, Health};
 use raft_store::{
-    Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
+    DiskStatus, Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
     WatchRequest, Watcher,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -41,17 +43,14 @@ const NO_TLS: &[u8] = b"\r\n\r\n\r\n";
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Keeps this master's heartbeat key alive until `stop` is cancelled. It then revokes the lease, so that nobody waits for it to expire.
-///
-/// The lease is renewed only while `reads`, the readiness check of the store, passes. A renewal needs only the leader, so it also succeeds
-/// on a master that applies no entries.
+/// `reads` is the readiness check of the store.
 pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, reads: Check, stop: CancellationToken) {
     let (store, mut lease) = (store.with_reserve(), 0);
     let keeping = async {
         loop {
-            if let Err(error) = keep_one(&store, &name, api, &reads, &mut lease).await {
-                tracing::debug!(%error, "master lease lost; acquiring a new one");
-                tokio::time::sleep(RETRY).await;
-            }
+            let Err(error) = keep_one(&store, &name, api, &reads, &mut lease).await;
+            tracing::debug!(%error, "master lease lost; acquiring a new one");
+            tokio::time::sleep(RETRY).await;
         }
     };
     stop.run_until_cancelled(keeping).await;
@@ -60,17 +59,25 @@ pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, reads: 
     }
 }
 
-fn has_stepped_back(store: &Store) -> bool {
-    let disk = store.disk_status();
-    disk.is_low && !disk.blocks_writes
+/// Returns whether clients should avoid this master. The lease cannot show that, because a renewal needs only the leader. Nor can reads
+/// alone: a follower with a hung disk can still serve them for a while.
+fn must_withdraw(disk: &DiskStatus, can_read: bool) -> bool {
+    !can_read || crate::disk::is_unresponsive(disk) || (disk.is_low && !disk.blocks_writes)
 }
 
-/// Creates this master's heartbeat key, and renews the key's lease until the lease is lost or this master withdraws from serving because
-/// its disk is low on space. In the latter case, the lease is left to expire.
-async fn keep_one(store: &Store, name: &str, api: SocketAddr, reads: &Check, lease: &mut i64) -> Result<(), Error> {
-    if has_stepped_back(store) {
+/// Creates this master's heartbeat key, and renews the key's lease until the lease is lost. The lease is left to expire while this
+/// master withdraws from serving.
+async fn keep_one(
+    store: &Store,
+    name: &str,
+    api: SocketAddr,
+    reads: &Check,
+    lease: &mut i64,
+) -> Result<Infallible, Error> {
+    let withdraws = || must_withdraw(&store.disk_status(), reads.passes());
+    if withdraws() {
         store.put(super::versions::record(name)).await?;
-        while has_stepped_back(store) {
+        while withdraws() {
             tokio::time::sleep(RENEW_EVERY).await;
         }
     }
@@ -86,9 +93,9 @@ async fn keep_one(store: &Store, name: &str, api: SocketAddr, reads: &Check, lea
     store.txn(with_version).await?;
     let mut ticks = tokio::time::interval(RENEW_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while !has_stepped_back(store) {
+    loop {
         ticks.tick().await;
-        if !reads.passes() {
+        if withdraws() {
             continue;
         }
         // A master that ran under the same name by mistake has taken the key along with its own lease.
@@ -97,7 +104,6 @@ async fn keep_one(store: &Store, name: &str, api: SocketAddr, reads: &Check, lea
             return Err(Error::LeaseNotFound);
         }
     }
-    Ok(())
 }
 
 /// Watches which masters are alive, and provides their API addresses by name. The watch runs as long as the store does.
@@ -284,7 +290,7 @@ mod tests {
         let reads = api_server::quorum_check(&Health::default());
         let fail_and_recover = async {
             let keys = RangeRequest { range: KeyRange::prefix(PREFIX), ..RangeRequest::default() };
-            for outcome in [Ok(()), Err("the disk hangs"), Ok(())] {
+            for outcome in [Ok(()), Err("no quorum"), Ok(())] {
                 reads.record(&outcome);
                 while store.range_serializable(&keys).unwrap().kvs.is_empty() == outcome.is_ok() {
                     tokio::time::sleep(RENEW_EVERY).await;
@@ -296,6 +302,14 @@ mod tests {
         let both = futures::future::join(heartbeat, fail_and_recover);
         tokio::time::timeout(Duration::from_secs(30), Box::pin(both)).await.unwrap();
         store.shutdown().await;
+    }
+
+    #[test]
+    fn master_with_a_hung_disk_withdraws_although_it_can_read() {
+        let [healthy, mut hung, mut unmeasured] = <[DiskStatus; 3]>::default();
+        hung.hung = Some(Duration::from_secs(6));
+        unmeasured.age = Duration::from_secs(60);
+        assert_eq!([healthy, hung, unmeasured].map(|disk| must_withdraw(&disk, true)), [false, true, true]);
     }
 
     #[tokio::test]
