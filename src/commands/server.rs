@@ -305,6 +305,8 @@ async fn start(
     let features = record.settings.features();
     let security = security_for(args, resolved, features)?;
     data_dir::record_version(&args.data_dir, "server")?;
+    // The API server's start copies this file into the store, with the cluster's keys.
+    settings::save(&record.settings, server)?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());
@@ -331,14 +333,11 @@ async fn start(
     let control_plane = ControlPlane::start(config, pki.clone(), embedded, terms, living.clone(), extensions).await?;
     lifetime.tasks.spawn(lifetime.backoff.clone().run(store.clone(), living.clone(), lifetime.shutdown.clone()));
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
-    let agent = async {
-        settings::save(&settings.borrow().clone(), server)?;
-        follower.announce().await;
-        masters::keep_bundle(&store, server).await?;
-        watch_keys(&store, server, pki.clone(), health, lifetime);
-        own_node::start(args, resolved, &settings, &control_plane, &pki, node_shutdown.clone(), lifetime, features)
-    };
-    let agent = match agent.await {
+    follower.announce().await;
+    watch_keys(&store, server, pki.clone(), health, lifetime);
+    let agent =
+        own_node::start(args, resolved, &settings, &control_plane, &pki, node_shutdown.clone(), lifetime, features);
+    let agent = match agent {
         Ok(agent) => agent,
         Err(error) => {
             control_plane.shutdown().await;

@@ -17,7 +17,8 @@ use dyn_async::dyn_async;
 use raft_store as store;
 use tokio::sync::watch;
 
-use crate::{Versions, keep_bundle};
+use crate::Versions;
+use crate::stored_keys::keep_bundle;
 use essential::is_essential;
 
 /// A member of the embedded store as the control plane's datastore.

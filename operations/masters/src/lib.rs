@@ -83,7 +83,7 @@ pub use peers::has_recorded_peers;
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};
 pub use server_token::monitor as monitor_server_token;
-pub use stored_keys::{adopt, keep_bundle, keep_watching as watch_keys};
+pub use stored_keys::{adopt, keep_watching as watch_keys};
 pub use versions::Versions;
 
 /// The path under which masters join, are listed and removed.

@@ -47,6 +47,8 @@ impl EncryptedStore {
             Some(entry) => decode(&entry, root_path)?,
             None => init_key_ring(store.as_ref(), root_path).await?,
         };
+        // Only now are the root keys known to be right, and a snapshot must have them once the API is ready.
+        store.keep_root_keys().await?;
         Ok(Self(Arc::new(Shared {
             store,
             root_path: root_path.to_owned(),
