@@ -192,6 +192,12 @@ impl Bundle {
         Ok(())
     }
 
+    /// Writes only the files with these `names` below the directory `server`.
+    pub fn write_only(mut self, names: &[&str], server: &Path) -> Result<()> {
+        self.0.retain(|name, _| names.contains(&name.as_str()));
+        self.write(server)
+    }
+
     /// Brings the files in `server` up to date with this bundle from the master's own store, and writes the keys that are missing. Does
     /// nothing and returns false if the files are later than the store and conflict with it.
     pub fn repair(self, server: &Path, is_own_later: bool) -> Result<bool> {
@@ -297,6 +303,12 @@ pub fn complete(server: &Path) -> Result<()> {
         }
     }
     fs::remove_file(&begun).with_context(|| format!("cannot remove {}", begun.display()))
+}
+
+/// Returns the certificate and the key of each CA of the store or the front proxy of which the master in `server` has neither.
+pub fn lost_authorities(server: &Path) -> Vec<&'static str> {
+    let is_lost = |name: &str| ["crt", "key"].iter().all(|end| !server.join(name).with_extension(end).exists());
+    FILES.iter().copied().filter(|name| name.contains("-ca.") && is_lost(name)).collect()
 }
 
 /// Fails if the key of one of the cluster's CAs exists but its certificate is missing. Starting the master would then replace that key, and

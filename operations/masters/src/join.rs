@@ -95,6 +95,7 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     }
     if has_store {
         super::bundle::check_authorities(server)?;
+        stored_keys::recover_authorities(server)?;
     }
     let (directory, own) = (server.to_owned(), member.to_store_member());
     tokio::task::spawn_blocking(move || reset::adopt_restored(&directory, own)).await??;

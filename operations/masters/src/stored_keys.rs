@@ -15,10 +15,10 @@ use raft_store::{
     TxnRequest, WatchRequest,
 };
 
-use super::bundle::Bundle;
+use super::bundle::{Bundle, lost_authorities};
 use super::known_keys::Known;
 use super::staging::Staging;
-use super::{deleted_tokens, encryption, server_token};
+use super::{deleted_tokens, encryption, has_recorded_peers, server_token};
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::{self as tokens, server_token_of};
 
@@ -223,6 +223,24 @@ pub fn recover(server: &Path, token: &Token) -> Result<()> {
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;
     staging.commit(&[]).map(drop)
+}
+
+/// Takes lost CAs of the store and the front proxy from the stopped master's store, unless it is the only member, which makes new ones.
+/// The other masters would reject a new CA, and so also the notice that stops them after a restore or reset.
+pub fn recover_authorities(server: &Path) -> Result<()> {
+    let lost = lost_authorities(server);
+    let Some(first) = lost.first() else {
+        return Ok(());
+    };
+    let advice = || format!("{} and its key are missing: copy them from another master", server.join(first).display());
+    let member = match StoppedMember::open_accepting_loss(&server.join("store")) {
+        Ok(member) if member.members().len() > 1 => member,
+        Err(error) if has_recorded_peers(server) => return Err(error).with_context(advice),
+        _ => return Ok(()),
+    };
+    let bundle = open_bundle(member.get(KEY)?, &server_token::require(server)?).with_context(advice)?;
+    tracing::warn!(files = ?lost, "taking lost CAs from the store, because only a sole master makes new ones");
+    bundle.write_only(&lost, server)
 }
 
 /// Reads the encrypted bundle of the cluster's keys from a stopped member's store, and decrypts it. `token` is the server token or the

@@ -79,6 +79,20 @@ fn starts_only_with_the_server_token(master: &mut Machine, other: &Machine) -> R
     start(master)
 }
 
+/// A master that has lost its CAs for the store and the front proxy must get the cluster's back.
+fn recovers_its_internal_cas(master: &mut Machine) -> Result<()> {
+    master.kill()?;
+    let tls = master.data_dir().join("server/tls");
+    let files = ["front-proxy-ca.crt", "front-proxy-ca.key", "etcd/server-ca.crt", "etcd/server-ca.key"]
+        .map(|name| tls.join(name));
+    let read = || files.iter().map(std::fs::read).collect::<Result<Vec<_>, _>>();
+    let before = read()?;
+    files.iter().try_for_each(std::fs::remove_file)?;
+    start(master)?;
+    ensure!(read()? == before, "the master has made new CAs");
+    Ok(())
+}
+
 #[test]
 fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let network = Network::new()?;
@@ -92,6 +106,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let leaked = token(&first.kubeconfig(), &["create", "--description=leaked"])?;
     let snapshot = on(&first, &["snapshot", "save"])?;
     starts_only_with_the_server_token(&mut third, &first)?;
+    recovers_its_internal_cas(&mut third)?;
 
     // The other two are cut off, and go on as a majority.
     first.kill()?;
@@ -102,6 +117,8 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let signing_key = |master: &Machine| std::fs::read(master.data_dir().join("server/tls/sa.key"));
     let rotated = signing_key(&second)?;
     third.host.set_plugged(false)?;
+    // The others accept the notice of the reset only with the CA that is lost here.
+    std::fs::remove_dir_all(first.data_dir().join("server/tls/etcd"))?;
     on(&first, &["cluster", "reset"])?;
     start(&mut first)?;
     let kubectl = first.kubectl()?;
