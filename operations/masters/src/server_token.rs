@@ -45,7 +45,13 @@ pub async fn monitor(server: PathBuf, health: Health) {
     let check = health.check("server-token", fix);
     loop {
         let cause = "the server token has changed, so the one that you have saved may not decrypt new snapshots";
-        check.record_causes(server.join(CHANGED).exists().then_some(cause));
+        match read(&server) {
+            Ok(Some(_)) => check.record_causes(server.join(CHANGED).exists().then_some(cause)),
+            Ok(None) | Err(_) => check.fail_with_fix(
+                "DATA_DIR/server/token is missing or unreadable, and this master needs it to apply rotations and to start",
+                "copy it from another master or from your backup",
+            ),
+        }
         tokio::time::sleep(CHECK_PERIOD).await;
     }
 }
@@ -60,4 +66,23 @@ pub fn read_or_create(server: &Path) -> Result<JoinToken> {
     let token = JoinToken { ca_hash: node::pem_key_hash(&ca)?, bootstrap: BootstrapToken::random() };
     write_private(&server.join(FILE), format!("{token}\n").as_bytes())?;
     Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_or_damaged_server_token_is_reported_until_it_is_back() {
+        let (server, health) = (tempfile::tempdir().unwrap(), Health::default());
+        tokio::spawn(monitor(server.path().to_owned(), health.clone()));
+        let token = JoinToken { ca_hash: [1; 32], bootstrap: BootstrapToken::random() }.to_string();
+        for (content, problems) in [(None, 1), (Some(token.as_str()), 0), (Some("damaged"), 1)] {
+            if let Some(content) = content {
+                std::fs::write(server.path().join(FILE), content).unwrap();
+            }
+            tokio::time::sleep(2 * CHECK_PERIOD).await;
+            assert_eq!(health.problems().len(), problems, "{content:?}");
+        }
+    }
 }
