@@ -256,7 +256,7 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
         health: &resolved.health,
     };
     masters::complete_take_over(server)?;
-    if args.join.is_some() && !server.join("store/store.json").exists() {
+    if masters::is_rejoin_requested(server) || (args.join.is_some() && !server.join("store/store.json").exists()) {
         // The API listens only once this master has a vote. If a second master failed then, the first would lose its quorum.
         let api = address::listen(args, resolved.own_address);
         std::net::TcpListener::bind(api).with_context(|| format!("--https-port: cannot listen on {api}"))?;

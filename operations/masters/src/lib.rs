@@ -80,7 +80,7 @@ pub use leadership::watch_leadership;
 pub use member::{Member, Timers, cannot_start, ended, failed_start, open, reset, socket_address, warn_about_two};
 pub use options::Options;
 pub use peers::has_recorded_peers;
-pub use rejoin::request as request_rejoin;
+pub use rejoin::{is_requested as is_rejoin_requested, request as request_rejoin};
 pub use reset::{Restore, reset as reset_store};
 pub use server_token::monitor as monitor_server_token;
 pub use stored_keys::{adopt, keep_watching as watch_keys};

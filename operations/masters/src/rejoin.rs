@@ -44,6 +44,11 @@ pub fn request(server: &Path, url: &str, token: &JoinToken) -> Result<()> {
     Ok(atomic_file::write_private(&server.join(FILE), request)?)
 }
 
+/// Returns whether the next start of the master in `server` rejoins its cluster.
+pub fn is_requested(server: &Path) -> bool {
+    server.join(FILE).exists()
+}
+
 pub fn cancel(server: &Path) -> Result<()> {
     Ok(atomic_file::remove(&server.join(FILE))?)
 }

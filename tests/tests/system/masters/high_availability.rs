@@ -443,6 +443,10 @@ fn several_masters_can_run_at_one_ip_address_on_different_ports() -> Result<()> 
             // This attempt must not cost the quorum that the next join needs.
             let flags = [join[0].as_str(), join[1].as_str(), "--store-peer-port=2390", "--store-client-port=0"];
             contains(&refused(&host, "same-port", tempfile::tempdir()?.path(), &flags)?, "--https-port")?;
+            let rejoining = tempfile::tempdir()?;
+            std::fs::create_dir(rejoining.path().join("server"))?;
+            std::fs::write(rejoining.path().join("server/rejoin.json"), "{}")?;
+            contains(&refused(&host, "same-port", rejoining.path(), &flags[2..])?, "--https-port")?;
         }
     }
     let program = kubectls().into_iter().next_back().context("no kubectl")?;
