@@ -102,3 +102,14 @@ async fn delete_without_a_body_takes_its_preconditions_from_the_query() {
         }
     }
 }
+
+#[tokio::test]
+async fn delete_with_a_body_of_another_kind_is_rejected() {
+    let server = start().await;
+    let all = "/api/v1/namespaces/default/configmaps";
+    let created = server.post(all, &json!({"metadata": {"name": "a"}})).await.expect("created");
+    for path in [all.to_owned(), format!("{all}/a")] {
+        assert_eq!(server.delete(&path, &created).await.err().map(|status| status.code), Some(400), "{path}");
+    }
+    server.delete(&format!("{all}/a"), &json!({"kind": "DeleteOptions"})).await.expect("still there");
+}

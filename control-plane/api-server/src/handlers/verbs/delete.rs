@@ -64,6 +64,9 @@ pub(super) async fn options(cx: &Context, body: RequestBody) -> Result<DeleteOpt
         return Ok(options);
     }
     let (value, _) = decoding::parse(cx.content_type(), &body, &OPTIONS, cx.features)?;
+    if let Some(kind) = value["kind"].as_str().filter(|kind| !kind.is_empty() && *kind != OPTIONS.kind) {
+        return Err(Status::bad_request(format!("the body of a delete must be of kind DeleteOptions, not {kind}")));
+    }
     crate::endpoints::options::delete_options(Some(&value), &cx.query, cx.features)
 }
 
