@@ -25,7 +25,7 @@ pub const SINCE: Version = Version::new(0, 3, 0);
 pub(crate) const REPORTS: &str = "/xebec/witness/reports/";
 const CERTIFICATES: &str = "/xebec/witness/certificates/";
 
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Report {
     problems: Vec<Problem>,
     /// The witness's certificate signing request, as PKCS#10 in PEM.

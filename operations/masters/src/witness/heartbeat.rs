@@ -34,7 +34,6 @@ pub struct Heartbeat {
     health: Health,
     certificate: Certificate,
     lease: Option<i64>,
-    written: Option<Report>,
 }
 
 impl Heartbeat {
@@ -46,7 +45,6 @@ impl Heartbeat {
             health: health.clone(),
             certificate: Certificate::load(folder, health)?,
             lease: None,
-            written: None,
         })
     }
 
@@ -94,31 +92,53 @@ impl Heartbeat {
         // A report that arrives has disproved it.
         problems.retain(|problem| problem.check != QUORUM);
         let report = Report { problems, request, panics: component_metrics::panics() };
-        if self.written.as_ref() != Some(&report) {
-            let put = PutRequest {
-                key: key(REPORTS, self.id),
-                value: serde_json::to_vec(&report).expect("texts are JSON").into(),
-                lease,
-                ..PutRequest::default()
-            };
-            let success = [put, versions::record(&self.name)].map(RequestOp::Put).into();
-            // A write that fails may take effect all the same.
-            self.written = None;
-            self.store.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
-            self.written = Some(report);
-        }
-        Ok(())
+        publish(&self.store, self.id, &self.name, &report, lease).await
     }
 
     async fn renew_lease(&mut self) -> Result<i64, Error> {
         if let Some(lease) = self.lease {
             match self.store.lease_keep_alive(lease).await {
                 Ok(renewed) if renewed.ttl > 0 => return Ok(lease),
-                Ok(_) | Err(Error::LeaseNotFound) => self.written = None,
+                Ok(_) | Err(Error::LeaseNotFound) => {}
                 Err(error) => return Err(error),
             }
         }
         let granted = self.store.lease_grant(LeaseGrantRequest { id: 0, ttl: TTL_SECONDS }).await?;
         Ok(*self.lease.insert(granted.id))
+    }
+}
+
+/// Writes the report of the witness `id`, unless the store has it with this lease.
+async fn publish(store: &Store, id: u64, name: &str, report: &Report, lease: i64) -> Result<(), Error> {
+    let value = serde_json::to_vec(report).expect("texts are JSON");
+    if read(store, REPORTS, id).is_some_and(|stored| stored.lease == lease && stored.value == value) {
+        return Ok(());
+    }
+    let put = PutRequest { key: key(REPORTS, id), value: value.into(), lease, ..PutRequest::default() };
+    let success = [put, versions::record(name)].map(RequestOp::Put).into();
+    store.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::{DeleteRangeRequest, KeyRange};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unchanged_report_is_written_again_only_after_its_key_was_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(raft_store::Config::new(dir.path())).await.unwrap();
+        let report = Report { problems: Vec::new(), request: None, panics: 0 };
+        let published_at = async || {
+            publish(&store, 1, "router", &report, 0).await.unwrap();
+            read(&store, REPORTS, 1).unwrap().mod_revision
+        };
+        let first = published_at().await;
+        assert_eq!(published_at().await, first);
+        let delete = DeleteRangeRequest { range: KeyRange::prefix(REPORTS), ..DeleteRangeRequest::default() };
+        store.delete_range(delete).await.unwrap();
+        assert!(published_at().await > first);
+        store.shutdown().await;
     }
 }
