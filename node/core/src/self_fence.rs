@@ -57,11 +57,7 @@ impl Contact {
     /// Records that a read of the Node, sent at `requested_at`, has succeeded although the Lease renewal was rejected. This counts as
     /// contact with the cluster until the cluster marks the Node unreachable, because the node's pods are not replaced before that.
     pub fn read_node(&self, node: &Node, requested_at: Instant) {
-        let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
-        let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
-        let is_lost = taints.any(|taint| taint.key == UNREACHABLE)
-            || conditions.any(|c| c.type_ == "Ready" && c.status == "Unknown");
-        if let Some(at) = requested_at.checked_sub(MARGIN).filter(|_| !is_lost) {
+        if let Some(at) = requested_at.checked_sub(MARGIN).filter(|_| !is_lost(node)) {
             let mut last = self.0.lock();
             *last = at.max(*last);
         }
@@ -73,6 +69,19 @@ impl Contact {
         let left = fence_delay(pod)?.saturating_sub(self.silence());
         now.checked_add(left).ok()
     }
+}
+
+/// Returns whether the cluster has marked the Node unreachable.
+fn is_lost(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
+    let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
+    taints.any(|taint| taint.key == UNREACHABLE) || conditions.any(|c| c.type_ == "Ready" && c.status == "Unknown")
+}
+
+/// Returns whether the Node of a self-fencing agent may have the [`ANNOTATION`]. It must not gain it while it is marked unreachable,
+/// because the cluster would conclude that its pods have been fenced during that time.
+pub fn may_annotate(node: &Node) -> bool {
+    !is_lost(node) || node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ANNOTATION))
 }
 
 /// Returns whether the pod should have stopped, with its grace period, on a node that has reached no master for `silence`.
@@ -122,6 +131,18 @@ mod tests {
         check(&json!([{"key": UNREACHABLE, "value": "x"}]), Some(0));
         check(&json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(0));
         check(&json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]), Some(0));
+    }
+
+    #[test]
+    fn unreachable_node_keeps_the_annotation_but_does_not_gain_it() {
+        let check = |annotations: Value, taint: &str| {
+            let spec = json!({"taints": [{"key": taint, "effect": "NoExecute"}]});
+            let node = json!({"metadata": {"annotations": annotations}, "spec": spec});
+            may_annotate(&serde_json::from_value(node).expect("a node"))
+        };
+        assert!(check(json!({}), "other"));
+        assert!(check(json!({ANNOTATION: "true"}), UNREACHABLE));
+        assert!(!check(json!({}), UNREACHABLE));
     }
 
     #[test]

@@ -300,7 +300,7 @@ impl Registrar {
     }
 
     async fn create(&self, key: Option<&str>) -> kube::Result<Node> {
-        let annotations = self.annotations(key).into_iter();
+        let annotations = self.annotations(None, key).into_iter();
         let annotations = annotations.filter_map(|(name, value)| Some((name.into(), value?)));
         let node = Node {
             metadata: ObjectMeta {
@@ -320,7 +320,7 @@ impl Registrar {
     /// Updates the agent's annotations on the Node. Once per run of the agent, it also updates all of the agent's labels. Returns the
     /// updated Node, or `None` if nothing had to be written.
     async fn describe(&self, node: &Node, key: Option<&str>) -> kube::Result<Option<Node>> {
-        let (mut labels, mut annotations) = (self.labels(), self.annotations(key));
+        let (mut labels, mut annotations) = (self.labels(), self.annotations(Some(node), key));
         let is_labelled = *self.labelled.lock() == node.uid();
         labels.retain(|name, _| !is_labelled || PLATFORM_LABELS.contains(&name.as_str()));
         labels.retain(|name, value| node.labels().get(name) != Some(value));
@@ -356,15 +356,16 @@ impl Registrar {
 
     /// Returns the annotations that the agent sets on its Node. `key` is the node's public key, if it has one. A value of `None` means that
     /// the annotation must be absent.
-    fn annotations(&self, key: Option<&str>) -> BTreeMap<&'static str, Option<String>> {
+    fn annotations(&self, existing: Option<&Node>, key: Option<&str>) -> BTreeMap<&'static str, Option<String>> {
         let config = &self.config;
         let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();
         let is_external = config.kubelet.external_cloud_provider;
+        let fences = config.self_fence && existing.is_none_or(self_fence::may_annotate);
         // A master issues its node's certificates itself.
         let certificate = if self.is_master { None } else { CertificateSummary::annotation(&config.data_dir) };
         BTreeMap::from([
             (CertificateSummary::ANNOTATION, certificate),
-            (self_fence::ANNOTATION, config.self_fence.then(|| "true".into())),
+            (self_fence::ANNOTATION, fences.then(|| "true".into())),
             (CONTROLLER_ATTACHES, Some("true".into())),
             (node_key::ANNOTATION, key.map(str::to_owned)),
             (PROVIDED_NODE_IP, is_external.then(|| addresses.join(","))),

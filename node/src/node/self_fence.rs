@@ -34,7 +34,7 @@ pub(crate) async fn run_watchdog(
     }
 }
 
-/// Removes the annotation from the Node, and then ends the watchdog. The agent brings both back when it next registers.
+/// Removes the annotation from the Node, and then ends the watchdog. The agent brings both back after its next start.
 pub(crate) async fn withdraw(client: kube::Client, config: &AgentConfig) {
     let (nodes, params) = (Api::<Node>::all(client), PatchParams::default());
     let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: null}}}));
