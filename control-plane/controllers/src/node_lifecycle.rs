@@ -34,7 +34,7 @@ use health::{Heartbeats, NodeHealth, ready_status, silence, status_beat};
 use taints::{Eviction, with_taints};
 use zone_states::ZoneStates;
 
-const LEASE_NAMESPACE: &str = "kube-node-lease";
+pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The name of the index of scheduled pods by their node.
 pub(crate) const BY_NODE: &str = "by node";
 /// The interval between checks of a node that is down, because whether its pods may be evicted depends on the other nodes.

@@ -11,14 +11,16 @@ use std::sync::Arc;
 use api_client::{Change, DeleteOptions, Informer, ObjectKey, Patch, Summaries, is_not_found};
 use corev1_helpers::toleration_seconds;
 use dyn_async::dyn_async;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
-use crate::node_lifecycle::{BY_NODE, pods_by_node};
+use crate::node_lifecycle::{BY_NODE, LEASE_NAMESPACE, pods_by_node};
 use crate::support::{Batcher, LONG_BATCH, Meta, PodSummary, is_ready_node, is_terminal, node_name, taints};
 use crate::taint_eviction::disruption_target;
 
@@ -28,6 +30,8 @@ const SELF_FENCE: &str = "xebec.io/self-fence";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// The minimum time that a self-fencing agent waits after its last contact with a master before it terminates a pod.
 const FENCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
+/// How late a self-fencing node may be in killing a pod.
+const FENCE_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 /// How long a node may be missing before its pods are deleted, because it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// The name of the index of finished pods.
@@ -35,6 +39,8 @@ const FINISHED: &str = "finished";
 
 /// The time since which each node has been missing, by node name.
 type Missing = Arc<Mutex<HashMap<String, Timestamp>>>;
+/// When each node's Lease last changed, by node name. For a new leader, all have just changed.
+type Renewals = Arc<Mutex<HashMap<String, Instant>>>;
 
 /// Returns the one work queue key under which the pod garbage collector handles all finished pods.
 fn finished_key() -> ObjectKey {
@@ -80,7 +86,22 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         nodes,
         summaries: context.pod_summaries(),
         missing,
+        renewals: watch_renewals(context),
     })
+}
+
+fn watch_renewals(context: &Context) -> Renewals {
+    let renewals = Renewals::default();
+    let seen = renewals.clone();
+    context.informers.in_namespace::<Lease>(LEASE_NAMESPACE).on_change(move |change| {
+        let node = change.object().name();
+        if matches!(change, Change::Deleted(_)) {
+            seen.lock().remove(node);
+        } else {
+            seen.lock().insert(node.to_owned(), Instant::now());
+        }
+    });
+    renewals
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -106,10 +127,13 @@ fn is_spec_observed(pod: &Pod) -> bool {
 
 /// Returns the time by which an unreachable node that fences itself has certainly terminated the pod. That is the latest time at which the
 /// node's agent starts to terminate the pod, plus the pod's grace period.
-fn fenced_at(pod: &Pod, node: &Node) -> Option<Timestamp> {
+///
+/// The node counts from the time at which it last `renewed` its Lease. That can be after the taint, which only a new status removes.
+fn fenced_at(pod: &Pod, node: &Node, renewed: Option<Timestamp>) -> Option<Timestamp> {
     let mut all = taints(node).iter().filter(|_| is_fencing(node) && is_spec_observed(pod));
     let unreachable = all.find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
-    let since = unreachable.time_added.as_ref()?.0;
+    let tainted = unreachable.time_added.as_ref()?.0;
+    let since = renewed.map_or(tainted, |at| after(at, FENCE_MARGIN).max(tainted));
     let tolerated = SignedDuration::from_secs(toleration_seconds(pod, unreachable)?);
     let begun = after(since.max(pod.created()), tolerated).max(after(since, FENCE_TIMEOUT));
     let spec = pod.spec.as_ref()?;
@@ -126,6 +150,7 @@ struct PodGc {
     summaries: Summaries<PodSummary>,
     nodes: Informer<Node>,
     missing: Missing,
+    renewals: Renewals,
 }
 
 #[dyn_async]
@@ -161,7 +186,9 @@ impl PodGc {
     /// termination itself.
     async fn fenced(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Outcome {
         let now = self.context.now();
-        match fenced_at(pod, node) {
+        let silence = self.renewals.lock().get(node.name()).map(Instant::elapsed);
+        let renewed = silence.and_then(|silence| now.checked_sub(silence).ok());
+        match fenced_at(pod, node, renewed) {
             Some(at) if at > now => {
                 self.queue.add_after(key.clone(), until(now, at));
                 Ok(())
@@ -260,7 +287,7 @@ mod tests {
                 "spec": {"containers": [], "terminationGracePeriodSeconds": grace, "tolerations": [toleration]}});
             let node = serde_json::from_value(node).expect("a node");
             let pod = serde_json::from_value(pod).expect("a pod");
-            let found = fenced_at(&pod, &node).map(|at| at.to_string());
+            let found = fenced_at(&pod, &node, None).map(|at| at.to_string());
             assert_eq!(found.as_deref(), expect);
         };
         check("true", 300, 10, Some("2026-01-01T01:04:10Z"));
@@ -278,7 +305,7 @@ mod tests {
             let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z", "generation": generation},
                 "spec": {"containers": []}, "status": {"observedGeneration": observed}});
             let pod: Pod = serde_json::from_value(pod).expect("a pod");
-            assert_eq!(fenced_at(&pod, &node).is_some(), expect, "{generation} {observed}");
+            assert_eq!(fenced_at(&pod, &node, None).is_some(), expect, "{generation} {observed}");
         }
     }
 

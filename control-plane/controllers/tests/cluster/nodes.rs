@@ -194,3 +194,21 @@ async fn pods_of_a_lost_node_move_to_another_after_the_default_grace_period_and_
     cluster.eventually_list("default", runs_on("node-2")).await;
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn pod_of_a_self_fencing_node_stays_longer_if_the_lease_is_renewed_after_the_taint() {
+    let cluster = Cluster::start().await;
+    running_pod(&cluster, json!([])).await;
+    cluster.nodes.add("node-2").await;
+    cluster.merge::<Node>("", agent::NODE, json!({"metadata": {"annotations": {"xebec.io/self-fence": "true"}}})).await;
+    skip(Duration::from_secs(11)).await;
+
+    cluster.nodes.power_off(agent::NODE);
+    skip(Duration::from_secs(200)).await;
+    cluster.merge::<Lease>(NODES, agent::NODE, json!({"spec": {"renewTime": now()}})).await;
+    skip(Duration::from_secs(300)).await;
+    assert_eq!(cluster.list::<Pod>("default").await.len(), 1, "the node only begins to stop the pod now");
+    skip(Duration::from_secs(60)).await;
+    cluster.eventually_gone::<Pod>("default", "p").await;
+    cluster.stop().await;
+}
