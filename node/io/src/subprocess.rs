@@ -4,13 +4,13 @@
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 
-use crate::{Process, same_file};
+use crate::{Process, processes, same_file};
 
 /// The flag that identifies the agent to which a subprocess belongs.
 const AGENT_DIR: &str = "--agent-dir=";
@@ -37,24 +37,27 @@ pub fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Result<Com
 
 /// Returns the running processes called `name` that belong to the agent whose directory is `agent_dir`.
 pub fn find(name: &str, agent_dir: &Path) -> Vec<Process> {
-    let one = |entry: std::fs::DirEntry| {
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        let line = std::fs::read(entry.path().join("cmdline")).ok()?;
+    let one = |(pid, directory): (Pid, PathBuf)| {
+        let line = std::fs::read(directory.join("cmdline")).ok()?;
         let mut words = line.split(|byte| *byte == 0);
         words.next().filter(|word| *word == name.as_bytes())?;
         let named = words.find_map(|word| word.strip_prefix(AGENT_DIR.as_bytes()))?;
         let named = Path::new(OsStr::from_bytes(named)).strip_prefix("/").ok()?;
         // Seen from the process's own root: in a container the same path is another folder.
-        let is_ours = same_file(&entry.path().join("root").join(named), agent_dir);
+        let is_ours = same_file(&directory.join("root").join(named), agent_dir);
         is_ours.then(|| Process::of(pid).ok())?
     };
-    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    all.filter_map(one).collect()
+    processes().filter_map(one).collect()
 }
 
 /// Kills the processes that [`find`] returns.
 pub async fn kill(name: &str, agent_dir: &Path) {
-    for process in find(name, agent_dir) {
+    kill_all(find(name, agent_dir)).await;
+}
+
+/// Kills the processes, and waits briefly for the end of each.
+pub async fn kill_all(found: Vec<Process>) {
+    for process in found {
         process.signal(Signal::KILL);
         let _ = tokio::time::timeout(KILL_TIMEOUT, process.ended()).await;
     }

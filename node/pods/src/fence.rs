@@ -33,12 +33,14 @@ const PERIOD: Duration = Duration::from_secs(4);
 ///
 /// Fails if the watchdog cannot be started, or has ended.
 pub async fn start_and_feed(agent_dir: &Path, contact: &Contact) -> io::Result<()> {
-    stop(agent_dir).await;
+    let mut former = subprocess::find(NAME, agent_dir);
     let mut command = subprocess::command(NAME, COMMAND, agent_dir)?;
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     let mut input = child.stdin.take().expect("it is piped");
     loop {
         input.write_all(format!("{}\n", contact.silence().as_secs()).as_bytes()).await?;
+        // Not earlier, because this one may fail to start. Not later, because nobody feeds the former one.
+        subprocess::kill_all(std::mem::take(&mut former)).await;
         if let Ok(status) = timeout(PERIOD, child.wait()).await {
             return Err(io::Error::other(format!("{NAME} has ended with {}", status?)));
         }

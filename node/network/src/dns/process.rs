@@ -81,7 +81,5 @@ pub(super) async fn end(processes: Vec<Process>) {
 
 /// Kills the cluster DNS process that belongs to the agent with the directory `agent_dir`.
 pub async fn halt(agent_dir: &Path) {
-    let found = find(agent_dir);
-    found.iter().for_each(|process| process.signal(Signal::KILL));
-    end(found).await;
+    subprocess::kill(NAME, agent_dir).await;
 }
