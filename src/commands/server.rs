@@ -197,7 +197,6 @@ async fn serve(
             return outcome;
         }
     };
-    addons::start(args, resolved, &store, &control_plane, &lifetime);
     notify_ready();
     let api = SocketAddr::new(resolved.advertise_address, args.https_port);
     tracing::info!(api = %format_args!("https://{api}"), kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
@@ -330,7 +329,8 @@ async fn start(
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
     let embedded = Arc::new(EmbeddedStore::new(store.clone(), server.to_owned(), versions));
     let terms = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
-    let control_plane = ControlPlane::start(config, pki.clone(), embedded, terms, living.clone(), extensions).await?;
+    let control_plane =
+        ControlPlane::start(config, pki.clone(), embedded, terms.clone(), living.clone(), extensions).await?;
     lifetime.tasks.spawn(lifetime.backoff.clone().run(store.clone(), living.clone(), lifetime.shutdown.clone()));
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     follower.announce().await;
@@ -346,6 +346,7 @@ async fn start(
     };
     pre_shared::start(issuer, &control_plane, pki.clone(), health, lifetime);
     journal::maintain(history, health, lifetime);
+    addons::start(args, resolved, &store, &control_plane, terms, lifetime);
     masters::warn_about_two(&store);
     show_metrics(&store, front, living.clone(), &control_plane, resolved, lifetime);
     // Not before the store holds the cluster's keys.

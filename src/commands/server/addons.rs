@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use control_plane::ControlPlane;
+use control_plane::{ControlPlane, Leadership};
 use futures::FutureExt;
 use raft_store::Store;
 
@@ -14,9 +14,9 @@ pub(super) fn start(
     resolved: &ResolvedConfig,
     store: &Store,
     control_plane: &ControlPlane,
+    leadership: Leadership,
     lifetime: &Lifetime,
 ) {
-    let leadership = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
     let store = store.clone();
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let helm = addons::HelmConfig {
