@@ -2,7 +2,7 @@
 //!
 //! Upstream: `cmd/kube-apiserver/app`.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -248,14 +248,9 @@ impl ControlPlane {
 /// the loopback address.
 pub fn local_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
-        address.set_ip(loopback_of(address.ip()));
+        address.set_ip(net_util::loopback_of(address.ip()));
     }
     address
-}
-
-/// Returns the loopback address of the family of `ip`.
-pub fn loopback_of(ip: IpAddr) -> IpAddr {
-    if ip.is_ipv4() { [127, 0, 0, 1].into() } else { [0, 0, 0, 0, 0, 0, 0, 1].into() }
 }
 
 /// Writes the administrator's kubeconfig, and a copy if one is configured. Returns the path of the original.

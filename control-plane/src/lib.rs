@@ -23,7 +23,7 @@ mod scrape_targets;
 
 pub use api_machinery::Schedule;
 pub use config::{ControlPlaneConfig, TestConfig};
-pub use control_plane::{ControlPlane, ControlPlaneError, certificates, local_address, loopback_of};
+pub use control_plane::{ControlPlane, ControlPlaneError, certificates, local_address};
 pub use controllers::{AutoscalingOptions, ControllerList, DEFAULT_SIGNING_DURATION, NodeLifecycleOptions};
 pub use dialer::Isolation;
 pub use endpoints::LivingMasters;

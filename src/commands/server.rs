@@ -401,7 +401,7 @@ async fn etcd_front(
 fn store_metrics_addresses(own: IpAddr) -> Vec<(&'static str, IpAddr)> {
     let mut addresses = vec![("etcd-metrics", own)];
     if !own.is_loopback() {
-        addresses.push(("etcd-metrics-on-loopback", control_plane::loopback_of(own)));
+        addresses.push(("etcd-metrics-on-loopback", net_util::loopback_of(own)));
     }
     addresses
 }

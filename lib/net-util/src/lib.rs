@@ -3,3 +3,10 @@
 pub mod connect;
 pub mod cork;
 pub mod relay;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Returns the loopback address of the family of `ip`.
+pub fn loopback_of(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() }
+}

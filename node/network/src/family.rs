@@ -40,13 +40,6 @@ impl IpFamily {
         own.map(IpNet::trunc).collect()
     }
 
-    pub(crate) fn loopback(self) -> IpAddr {
-        match self {
-            IpFamily::V4 => std::net::Ipv4Addr::LOCALHOST.into(),
-            IpFamily::V6 => std::net::Ipv6Addr::LOCALHOST.into(),
-        }
-    }
-
     /// Returns the family's nftables keyword, which names a table's family and prefixes `saddr` and `daddr`.
     pub(crate) fn nft(self) -> &'static str {
         match self {

@@ -70,7 +70,7 @@ pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeE
         socket.map_err(|source| ProbeError::of_socket(address, source))
     };
     let own = open(address.ip())?;
-    let loopback = open(crate::IpFamily::of(address.ip()).loopback())?;
+    let loopback = open(net_util::loopback_of(address.ip()))?;
     let mut query = Message::query();
     query.add_query(Query::query(zone.clone(), RecordType::SOA));
     let query = query.to_vec().unwrap_or_default();

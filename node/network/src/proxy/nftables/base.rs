@@ -139,7 +139,7 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
 /// redirected to another address stay tracked, because the redirection needs connection tracking. The agent's own DNS probes are never
 /// redirected, and so are always untracked.
 fn untracked_dns(set: &mut Ruleset, dns: std::net::IpAddr) {
-    let (ip, loopback) = (IpFamily::of(dns).nft(), IpFamily::of(dns).loopback());
+    let (ip, loopback) = (IpFamily::of(dns).nft(), net_util::loopback_of(dns));
     let untracked = [
         format!("{ip} daddr {dns} {ip} daddr . {ip} daddr != @hairpins notrack"),
         format!("{ip} daddr {dns} {ip} saddr {loopback} notrack"),
