@@ -261,6 +261,17 @@ mod tests {
     }
 
     #[test]
+    fn rbac_escalation_check_rejects_a_rule_with_too_many_combinations() {
+        let check = |length: usize, expect: &[&str]| {
+            let list = vec!["a"; length];
+            let wanted = rules(json!([{"verbs": list, "apiGroups": list, "resources": list, "resourceNames": list}]));
+            assert_eq!(missing_permissions(&PolicyRule::everything(), &wanted), expect);
+        };
+        check(5, &[]);
+        check(20, &[TOO_MANY]);
+    }
+
+    #[test]
     fn rbac_rules_match_a_resource_and_its_subresource_as_one_string_joined_by_a_slash() {
         // The rule's resource, the request's resource and subresource, and whether they match.
         let table = [

@@ -1,9 +1,15 @@
 //! Tests the binding and release of claims and volumes. The test acts as an external provisioner.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::agent::NODE;
+use crate::faults::{Faulty, cluster_without};
 use crate::fixture::Cluster;
+use api_client::{Backend, Call, Verb, WatchStream};
+use api_machinery::Status;
+use bytes::Bytes;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
@@ -227,11 +233,66 @@ async fn a_recycled_volume_becomes_available_to_other_claims() {
     cluster.delete::<PersistentVolumeClaim>("default", "first", None).await;
     let runs = |pod: &Pod| pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running");
     cluster.eventually::<Pod>("default", "recycler-for-disk", runs).await;
+    let fault = cluster.fail(Verb::Delete, "pods/recycler-for-disk");
     let done = api_client::Patch::Merge(json!({"status": {"phase": "Succeeded"}}));
     cluster.client.patch::<Pod>(Some("default"), "recycler-for-disk", "status", &done).await.expect("done");
+    // The volume stays released until its recycler pod has been deleted.
+    fault.has_failed(2).await;
+    cluster.eventually::<PersistentVolume>("", "disk", volume_phase("Released")).await;
+    drop(fault);
     cluster.eventually_gone::<Pod>("default", "recycler-for-disk").await;
     cluster.eventually::<PersistentVolume>("", "disk", volume_phase("Available")).await;
     cluster.create_in::<PersistentVolumeClaim>("default", claim("second", none())).await;
     cluster.eventually::<PersistentVolumeClaim>("default", "second", claim_phase("Bound")).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_released_local_volume_is_deleted_if_its_node_is_gone() {
+    let cluster = Cluster::without_nodes().await;
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["gone"]}]});
+    let spec = json!({"claimRef": {"namespace": "default", "name": "deleted", "uid": "u"}, "persistentVolumeReclaimPolicy": "Delete",
+        "hostPath": null, "csi": {"driver": "local.xebec.io", "volumeHandle": "h"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+    let mut disk = volume("disk", spec);
+    disk["metadata"]["annotations"] = json!({"pv.kubernetes.io/provisioned-by": "local.xebec.io"});
+    disk["metadata"]["finalizers"] = json!(["external-provisioner.volume.kubernetes.io/finalizer"]);
+    cluster.create::<PersistentVolume>(disk).await;
+    cluster.eventually_gone::<PersistentVolume>("", "disk").await;
+    cluster.stop().await;
+}
+
+/// An API backend that never responds to an update of the claim `slow`.
+struct SlowClaim(Arc<dyn Backend>);
+
+#[dyn_async]
+impl Backend for SlowClaim {
+    async fn call(&self, call: Call) -> Result<Bytes, Status> {
+        if call.verb == Verb::Put && call.path.contains("persistentvolumeclaims/slow") {
+            std::future::pending::<()>().await;
+        }
+        self.0.call(call).await
+    }
+
+    fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
+        self.0.watch(group, plural)
+    }
+}
+
+#[tokio::test]
+async fn a_volume_whose_reservation_was_removed_is_bound_while_an_update_of_its_former_claim_hangs() {
+    const BINDER: &str = "persistentvolume-binder-controller";
+    let cluster = cluster_without(BINDER).await;
+    let _binder = Faulty::new(Arc::new(SlowClaim(cluster.client.backend().clone())), &[]).run(BINDER);
+    let disk = volume("disk", json!({"claimRef": {"namespace": "default", "name": "slow"}}));
+    cluster.create::<PersistentVolume>(disk).await;
+    cluster.eventually::<PersistentVolume>("", "disk", volume_phase("Available")).await;
+    let none = || json!({"storageClassName": ""});
+    cluster.create_in::<PersistentVolumeClaim>("default", claim("slow", none())).await;
+    cluster.eventually::<PersistentVolume>("", "disk", volume_phase("Bound")).await;
+
+    cluster.merge::<PersistentVolume>("", "disk", json!({"spec": {"claimRef": null}})).await;
+    cluster.create_in::<PersistentVolumeClaim>("default", claim("other", none())).await;
+    cluster.eventually::<PersistentVolumeClaim>("default", "other", claim_phase("Bound")).await;
     cluster.stop().await;
 }

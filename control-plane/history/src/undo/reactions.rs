@@ -261,6 +261,16 @@ mod tests {
     }
 
     #[test]
+    fn only_changes_to_helm_charts_and_release_records_concern_releases() {
+        let entries = journal(&[
+            "create helmcharts.helm.cattle.io/db a",
+            "delete secrets/sh.helm.release.v1.db.v1 b",
+            "delete secrets/db c",
+        ]);
+        assert_eq!(Vec::from_iter(entries.iter().map(concerns_releases)), [true, true, false]);
+    }
+
+    #[test]
     fn undo_looks_for_writes_by_a_helm_service_account_only_after_a_helm_chart_deletion() {
         let mut entries = journal(&[
             "delete helmcharts.helm.cattle.io/db a",

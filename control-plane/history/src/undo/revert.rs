@@ -180,6 +180,7 @@ impl<'a> Merge<'a> {
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::targets::{self, Cause, Goal};
     use super::*;
 
     fn spec() -> impl Strategy<Value = Value> {
@@ -198,6 +199,15 @@ mod tests {
     fn revert(states: &States, current: Value, overwrite: bool) -> Decision {
         let (before, after) = (states.before.clone(), states.after.clone());
         revert_all(&[States { before, after }], &current, overwrite)
+    }
+
+    #[test]
+    fn a_kept_claim_is_still_owned_by_its_stateful_set() {
+        let entries = targets::tests::journal(&["update persistentvolumeclaims/data-db-1 u"]);
+        let target = Target::new(Goal::Keep, entries[0].clone(), Cause::of(&entries[0]));
+        let claim = |owners: Value| json!({"metadata": {"uid": "u", "ownerReferences": owners}});
+        let decision = keep_claim(&target, Some(claim(json!([{"kind": "Pod"}, {"kind": "StatefulSet"}]))));
+        assert_eq!(decision.body, claim(json!([{"kind": "StatefulSet"}])));
     }
 
     proptest! {

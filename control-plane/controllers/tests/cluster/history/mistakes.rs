@@ -232,6 +232,29 @@ async fn undo_restores_objects_in_an_order_that_admission_accepts_whichever_was_
 }
 
 #[tokio::test]
+async fn undo_runs_the_stages_after_a_rejected_write_only_if_it_is_partial() -> Result<()> {
+    let cluster = Cluster::without_nodes().await;
+    let api = &cluster.api();
+    let shop = create_namespace(api, "shop").await?;
+    shop.create("pods", pod("tools", true)).await?;
+    // A PodDisruptionBudget is restored after the pods.
+    let spec = json!({"minAvailable": 1, "selector": selector("web")});
+    shop.create("poddisruptionbudgets", json!({"metadata": {"name": "web"}, "spec": spec})).await?;
+    enforce(api, Some("baseline")).await?;
+    let period = from_now_by("intern");
+    for target in ["pods/tools", "poddisruptionbudgets/web"] {
+        shop.as_user("intern", MASTERS).remove(target).await?;
+    }
+
+    for (partial, budgets) in [(false, 0), (true, 1)] {
+        fails(undo(&shop, &Query { partial, ..period.clone() }).await, "violates PodSecurity")?;
+        assert_eq!(shop.list("poddisruptionbudgets").await?.len(), budgets, "partial: {partial}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
 async fn undo_of_a_helm_chart_restores_a_manually_uninstalled_release_and_nothing_else() -> Result<()> {
     const CHARTS: &str = "/apis/helm.cattle.io/v1/namespaces/shop/helmcharts";
     let cluster = Cluster::without_nodes().await;
