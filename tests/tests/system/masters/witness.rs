@@ -121,6 +121,8 @@ fn two_masters_and_a_witness_survive_the_loss_of_any_one() -> Result<()> {
     write(&first, "ConfigMap", "without-witness", "")?;
     status_shows(&first, "witness router: does not respond")?;
     status_shows(&first, "no master may fail now")?;
+    let rejection = xebec(&first.kubeconfig(), &["member", "remove", "second"]).expect_err("the witness is down");
+    contains(&format!("{rejection:#}"), "would be left have no healthy majority")?;
     xebec(&first.kubeconfig(), &["certificate", "rotate-ca"])?;
     eventually("the rotation ends without the witness", WAIT_TIMEOUT, || {
         xebec(&first.kubeconfig(), &["certificate", "rotate-ca", "--finish"])

@@ -28,7 +28,7 @@ fn history_and_leases_are_restored_from_an_etcd_snapshot() -> Result<()> {
         let file = etcd.directory().join("saved").display().to_string();
         let script = format!(
             "put a 1; put a 2; put b 1; del b; put c 1 --lease={lease}; put d 1 --lease={lease}; put c 2; put b {}; del a c; put a 3; \
-             compaction --physical 5; snapshot save {file}",
+             user add roleless:secret; compaction --physical 5; snapshot save {file}",
             "long".repeat(9000)
         );
         script.split(';').try_for_each(|line| theirs.ok(line).map(drop))?;
@@ -39,6 +39,7 @@ fn history_and_leases_are_restored_from_an_etcd_snapshot() -> Result<()> {
         let store = StoreProcess::start(Program::Xebec, &[&format!("--data-dir={file}.data")])?;
         let ours = Etcdctl::all(&store)?.remove(0);
         ensure!(read(&ours, 0)?.is_some() && read(&ours, 4)?.is_none());
+        contains(&ours.ok("user list")?, "roleless")?;
         for etcdctl in [&theirs, &ours] {
             etcdctl.ok(&format!("lease revoke {lease}"))?;
         }
