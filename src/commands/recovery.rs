@@ -113,6 +113,12 @@ async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
         println!("The snapshot is restored, and this master is the cluster's only one.");
         print_next_steps(restored.aside.as_deref());
         explain_copy(&restored.former_members);
+        if restored.uses_snapshot_ca {
+            eprintln!(
+                "warning: a lost CA of the store or the front proxy was taken from the snapshot. If you have changed those CAs \
+                 since, stop the other masters yourself, and change the CAs again."
+            );
+        }
         Ok(())
     };
     master.while_stopped(commit).await
@@ -124,6 +130,9 @@ async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {
         let aside = masters::reset_store(&server, accepts_loss)?;
         println!("This master is the cluster's only one.");
         print_next_steps(Some(&aside));
+        if masters::lacks_shared_ca(&server) {
+            eprintln!("warning: a CA of the store or the front proxy is lost, so stop the other masters yourself");
+        }
         Ok(())
     };
     master.while_stopped(reset).await

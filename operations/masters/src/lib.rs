@@ -81,7 +81,7 @@ pub use member::{Member, Timers, cannot_start, ended, failed_start, open, reset,
 pub use options::Options;
 pub use peers::has_recorded_peers;
 pub use rejoin::{is_requested as is_rejoin_requested, request as request_rejoin};
-pub use reset::{Restore, reset as reset_store};
+pub use reset::{Restore, lacks_shared_ca, reset as reset_store};
 pub use server_token::monitor as monitor_server_token;
 pub use stored_keys::{adopt, keep_watching as watch_keys};
 pub use versions::Versions;

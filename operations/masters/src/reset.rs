@@ -17,11 +17,11 @@ use jiff::Timestamp;
 use raft_store::{KeyRange, Member, NewCluster, RestoreOptions, StoppedMember};
 use rand::Rng;
 
-use super::bundle::Bundle;
+use super::bundle::{Bundle, lost_authorities};
 use super::known_keys::Known;
 use super::member::{PROBE_TIMEOUT, socket_address};
 use super::staging::{self, Staging};
-use super::{copy, deleted_tokens, fencing, rejoin, server_token, settings, stored_keys};
+use super::{copy, deleted_tokens, fencing, has_recorded_peers, rejoin, server_token, settings, stored_keys};
 use crate::backups::continuous::Moment;
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::server_token_of;
@@ -57,6 +57,11 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     let (own, formers) = (current.own(), former_clusters(&current)?);
     init_new_cluster(current, own, &formers, 0, Vec::new())?;
     Ok(aside)
+}
+
+/// Returns whether the master has lost a CA that it shares with other masters, which may then reject the notice that stops them.
+pub fn lacks_shared_ca(server: &Path) -> bool {
+    has_recorded_peers(server) && !lost_authorities(server).is_empty()
 }
 
 /// Returns whether the store is that of a restore which [`adopt_restored`] has yet to complete. Its member is only a placeholder, so no
@@ -140,6 +145,8 @@ pub struct Restored {
     /// The members that the snapshot lists. They are set only if the next start must compare this master with them, to decide whether the
     /// restored cluster is a copy of the original.
     pub former_members: Vec<Member>,
+    /// Whether a lost CA was taken from the snapshot. The other masters may have a newer one.
+    pub uses_snapshot_ca: bool,
 }
 
 /// A prepared restore: a snapshot that is unpacked beside the store that it will replace. The master may keep running until the restore is
@@ -236,6 +243,7 @@ impl Restore {
         if let Some(current) = &current {
             self.repair_files(current)?;
         }
+        let uses_snapshot_ca = lacks_shared_ca(&self.server);
         let own = Bundle::read(&self.server)?;
         let own_token = server_token::read(&self.server).unwrap_or_default();
         let has_token = own_token.as_ref().is_some_and(|own| own.bootstrap.secret == self.token.bootstrap.secret);
@@ -248,6 +256,9 @@ impl Restore {
             } else {
                 self.refuse_conflict(&own)?;
                 known_on(&self.server).write(&self.server)?;
+            }
+            if uses_snapshot_ca {
+                self.bundle.write_only(&lost_authorities(&self.server), &self.server)?;
             }
         } else {
             drop(current);
@@ -269,7 +280,7 @@ impl Restore {
             }
             outdated.extend([settings::last_start::FILE, copy::FILE, server_token::CHANGED]);
         }
-        Ok(Restored { aside: self.staging.commit(&outdated)?, former_members: self.members })
+        Ok(Restored { aside: self.staging.commit(&outdated)?, former_members: self.members, uses_snapshot_ca })
     }
 
     /// Copies into the restored store what must survive from the `current` store, which it replaces: the list of members and the revision.

@@ -93,6 +93,24 @@ fn recovers_its_internal_cas(master: &mut Machine) -> Result<()> {
     Ok(())
 }
 
+/// A reset that cannot recover the lost CAs must say so, and a restore must take them from the snapshot.
+fn stops_the_other_without_its_store_and_cas(master: &mut Machine, other: &mut Machine) -> Result<()> {
+    let (snapshot, server) = (on(master, &["snapshot", "save"])?, master.data_dir().join("server"));
+    master.kill()?;
+    std::fs::remove_dir_all(server.join("tls/etcd"))?;
+    std::fs::remove_file(server.join("token"))?;
+    let warnings = |arguments: &[&str]| -> Result<String> {
+        let mut command = master.host.command(binary()?);
+        Ok(run(command.args(arguments).arg("--data-dir").arg(master.data_dir()), "")?.stderr)
+    };
+    contains(&warnings(&["cluster", "reset"])?, "stop the other masters yourself")?;
+    std::fs::copy(other.data_dir().join("server/token"), server.join("token"))?;
+    std::fs::remove_dir_all(server.join("store"))?;
+    contains(&warnings(&["cluster", "restore", &snapshot])?, "taken from the snapshot")?;
+    start(master)?;
+    stops_for_good(other)
+}
+
 #[test]
 fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let network = Network::new()?;
@@ -165,7 +183,8 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     contains(&xebec(&copy.kubeconfig(), &["cluster", "settings"])?, "This cluster is a copy")?;
     ensure!(signing_key(&copy)? == rotated, "the copy has the key of the snapshot that was restored first");
     copy.kubectl()?.run("get configmap after-the-reset")?;
-    write(&third.kubectl()?, "at-last").map(drop)
+    write(&third.kubectl()?, "at-last")?;
+    stops_the_other_without_its_store_and_cas(&mut first, &mut third)
 }
 
 /// Runs the procedures of `docs/volumes.md` on a test node. The node's process takes the place of the installed service that the procedures
