@@ -370,6 +370,19 @@ mod tests {
     }
 
     #[test]
+    fn saved_repair_is_pending_at_the_next_start_only_for_the_same_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = Arc::new(DataDir::open(dir.path(), None, || (1, 1)).unwrap());
+        let file = dir.path().join(REPAIR);
+        for (member, is_kept) in [(1, true), (2, false)] {
+            let marker = Marker { member, number: 1, defect: Defect::Wrong, repair: starting("a cause") };
+            data_dir.write(&file, &marker).unwrap();
+            assert_eq!(Repairs::load(data_dir.clone()).unwrap().is_pending(), is_kept, "member {member}");
+            assert_eq!(file.exists(), is_kept, "member {member}");
+        }
+    }
+
+    #[test]
     fn repair_stays_pending_if_its_marker_cannot_be_removed() {
         let dir = tempfile::tempdir().unwrap();
         let repairs = Repairs::load(Arc::new(DataDir::open(dir.path(), None, || (1, 1)).unwrap())).unwrap();

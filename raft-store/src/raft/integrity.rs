@@ -174,3 +174,45 @@ impl Integrity {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::data_dir::DataDir;
+    use crate::limits::LOG_SEGMENT_BYTES;
+    use crate::log::LogStorage;
+
+    fn open(path: &Path) -> Integrity {
+        let data_dir = Arc::new(DataDir::open(path, None, || (1, 1)).unwrap());
+        std::fs::create_dir_all(data_dir.state()).unwrap();
+        let log =
+            LogStorage::open(&data_dir.log(), LOG_SEGMENT_BYTES, 1, Default::default(), Arc::default(), Arc::default());
+        let disk = Arc::new(Disk::new(&data_dir, 0));
+        let repairs = Arc::new(Repairs::load(data_dir).unwrap());
+        Integrity::new(&Config::new(path), log.unwrap().handle(), disk, repairs, watch::channel(None).1)
+    }
+
+    #[tokio::test]
+    async fn member_may_not_vote_during_a_repair_or_once_it_must_stop() {
+        let dir = tempfile::tempdir().unwrap();
+        let integrity = open(dir.path());
+        integrity.repairs.note(Defect::Wrong, "a cause");
+        assert!(!integrity.may_vote());
+        integrity.repairs.finish().unwrap();
+        assert!(integrity.may_vote());
+        integrity.end("a reason".to_owned());
+        assert!(!integrity.may_vote());
+    }
+
+    #[tokio::test]
+    async fn start_and_end_of_a_dispute_are_recorded_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let integrity = open(dir.path());
+        for is_disputed in [true, false] {
+            integrity.set_disputed(is_disputed).await;
+            assert_eq!(integrity.repairs.has_dispute(), is_disputed);
+        }
+    }
+}

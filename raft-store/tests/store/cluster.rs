@@ -273,7 +273,10 @@ async fn members_can_be_added_and_removed() {
     // A member that is removed, here the leader itself, is let in no more.
     let gone = cluster.leader(None).await;
     let id = cluster.member(gone).status().member_id;
+    let term = cluster.member(gone).leader().term;
     let left = within(cluster.member(gone).member_remove(id)).await.unwrap();
+    let has_successor = (0..3).any(|at| cluster.member(at).leader().term > term);
+    assert!(has_successor, "the leader removed itself before it transferred leadership");
     assert_eq!(left.len(), 2);
     let why = within(cluster.member(gone).ended()).await;
     assert_eq!(why, "the member has been permanently removed from the cluster");
