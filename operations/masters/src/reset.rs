@@ -44,10 +44,8 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     fencing::refuse_reset(server, current.cluster_id())?;
     refuse_clone(&current.own())?;
     drop(current);
-    // The reset must work even if the server token is lost too.
-    if let Err(error) = stored_keys::recover_authorities(server) {
-        tracing::warn!(error = format!("{error:#}"), "this master has lost a CA: stop the other masters yourself");
-    }
+    // The reset must work even if the server token is lost too. The caller then learns of the loss from `lacks_shared_ca`.
+    let _ = stored_keys::recover_authorities(server);
     let aside = staging::copy_aside(server, STORE)?;
     rejoin::cancel(server)?;
     if awaits_start(server) {
