@@ -24,6 +24,9 @@ require_tagged_commit() {
 
 require_packages() { [ -s "$archive" ] || fail "$archive is missing: run the step 'package' first"; }
 
+# unpack ARCHIVE FOLDER: the binary is then FOLDER/bin/xebec.
+unpack() { mkdir -p "$2" && tar --extract --strip-components 1 --file "$1" --directory "$2"; }
+
 provide_test_data() {
     export XEBEC_REQUIRE_TEST_DATA=1
     [ -z "${XEBEC_TEST_DATA-}" ] || return 0
@@ -65,18 +68,17 @@ step_platforms() {
 
 step_costs() {
     install_packages valgrind
-    mkdir "$work"/{released,new}
     if [ -n "${RELEASED_ARCHIVE-}" ]; then
         require_packages
-        tar --extract --strip-components 1 --directory "$work/released" --file "$RELEASED_ARCHIVE"
-        tar --extract --strip-components 1 --directory "$work/new" --file "$archive"
+        unpack "$RELEASED_ARCHIVE" "$work/released"
+        unpack "$archive" "$work/new"
         make check-costs "RELEASED=$work/released/bin/xebec" "NEW=$work/new/bin/xebec"
     else
         # The packaged binary is profile-guided, which would hide a regression against a build without a profile.
         echo "==> RELEASED_ARCHIVE is not set, so both versions are built without a profile"
         local target
         target=$CARGO_TARGET_DIR/released-$(last_release)
-        git archive "$(last_release)" | tar --extract --directory "$work/released"
+        git archive --prefix released/ "$(last_release)" | tar --extract --directory "$work"
         make -C "$work/released" build "CARGO_TARGET_DIR=$target"
         make build
         make check-costs "RELEASED=$target/release/xebec" "NEW=$CARGO_TARGET_DIR/release/xebec"
@@ -84,12 +86,14 @@ step_costs() {
 }
 
 step_reference() {
+    require_packages
+    unpack "$archive" "$work/new"
     provide_test_data
     if [ -z "${REFERENCE_PROGRAMS-}" ]; then
         install_packages skopeo
         scripts/fetch-reference-programs.sh "$work/programs"
     fi
-    REFERENCE_PROGRAMS=${REFERENCE_PROGRAMS:-$work/programs} make test-long PARTS=reference
+    REFERENCE_PROGRAMS=${REFERENCE_PROGRAMS:-$work/programs} make test-long PARTS=reference "XEBEC=$work/new/bin/xebec"
 }
 
 step_checksums() {

@@ -116,7 +116,7 @@ jobs:
       - run: sudo --preserve-env=HOME,PATH,CI,RELEASED_ARCHIVE env "PATH=$PATH" COSTS=${{ matrix.cost }} make release STEPS=costs
 
   reference:
-    needs: notes
+    needs: package
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
@@ -125,6 +125,10 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
+      - uses: actions/download-artifact@v4
+        with:
+          name: x86_64
+          path: dist
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make release STEPS=reference
 
   publish:
