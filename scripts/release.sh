@@ -7,6 +7,8 @@ cd "$(dirname "$0")/.."
 all=(notes advisories gate package platforms costs reference checksums)
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 archive=dist/xebec-$version-$(uname -m).tar.gz
+# Names the commit of the packages, once all are written.
+stamp=dist/$(uname -m).commit
 : "${TAG:=v$version}" "${CARGO_TARGET_DIR:=$TOOLS/target}"
 export CARGO_TARGET_DIR
 
@@ -22,7 +24,10 @@ require_tagged_commit() {
     ! grep -qF "## $version (commit " CHANGELOG.md || fail "CHANGELOG.md says that $version is already released"
 }
 
-require_packages() { [ -s "$archive" ] || fail "$archive is missing: run the step 'package' first"; }
+require_packages() {
+    [ -s "$archive" ] || fail "$archive is missing: run the step 'package' first"
+    grep -qsxF "$(git rev-parse HEAD)" "$stamp" || fail "the packages in dist/ are incomplete or of another commit: run the step 'package' again"
+}
 
 # unpack ARCHIVE FOLDER: the binary is then FOLDER/bin/xebec.
 unpack() { mkdir -p "$2" && tar --extract --strip-components 1 --file "$1" --directory "$2"; }
@@ -56,9 +61,11 @@ step_gate() {
 
 step_package() {
     ! compgen -G 'dist/xebec[-_]*' >/dev/null || fail "dist/ has files of an earlier build, which would be published too: remove them"
+    rm -f "$stamp"
     [ -n "${CRICTL-}" ] || scripts/fetch-crictl.sh "$work"
     CRICTL=${CRICTL:-$work/crictl} PGO=${PGO-yes} make kubectl package OUT=dist
     [ -s "$archive" ] || fail "'make package' did not write $archive"
+    git rev-parse HEAD >"$stamp"
 }
 
 step_platforms() {
@@ -113,6 +120,7 @@ step_checksums() {
 for step; do
     declare -F "step_$step" >/dev/null || fail "there is no step '$step'; there are: ${all[*]}"
 done
+[[ -z ${RELEASED_ARCHIVE-} || -f $RELEASED_ARCHIVE ]] || fail "RELEASED_ARCHIVE=$RELEASED_ARCHIVE: no such file"
 require_tagged_commit
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

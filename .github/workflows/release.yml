@@ -40,7 +40,9 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
-          path: dist/xebec[-_]*
+          path: |
+            dist/xebec[-_]*
+            dist/*.commit
 
   gate:
     needs: notes
