@@ -13,6 +13,6 @@ trap 'rm -f "$build/stripped"' EXIT
 strip "$build/xebec" -o "$build/stripped"
 helm=${XDG_CACHE_HOME:-$HOME/.cache}/xebec/conda/bin/helm
 [ ! -x "$helm" ] || export HELM=$helm
-GATEWAY_API=$(gateway_api_for_tests) \
+PGO='' GATEWAY_API=$(gateway_api_for_tests) \
     BINARY=$build/stripped OUT=$build/dist LEVEL=1 FORMATS='deb rpm bundle' KUBECTL=${kubectls[-1]} packaging/package.sh >/dev/null
 [ -z "${NEXTEST_ENV-}" ] || echo "XEBEC_PACKAGES=$build/dist" >>"$NEXTEST_ENV"
