@@ -15,8 +15,8 @@ runs:
       shell: bash
       run: |
         # An older release may need packages that this version does not.
-        git show "${{ steps.release.outputs.commit }}:scripts/setup.sh" >"$RUNNER_TEMP/setup.sh"
-        sudo --preserve-env=HOME,PATH env "PATH=$PATH" bash "$RUNNER_TEMP/setup.sh"
+        git archive --prefix released/ "${{ steps.release.outputs.commit }}" | tar --extract --directory "$RUNNER_TEMP"
+        sudo --preserve-env=HOME,PATH env "PATH=$PATH" "$RUNNER_TEMP/released/scripts/setup.sh"
         XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
     - shell: bash
       run: XEBEC_TEST_DATA=~/test-data scripts/fetch-test-data.sh
