@@ -8,13 +8,15 @@ DEBIAN_KEYS=/usr/share/keyrings/debian-archive-keyring.gpg
 # pip gives up after 15 seconds, which is too soon for a mirror that first fetches a large wheel.
 export PIP_DEFAULT_TIMEOUT=${PIP_DEFAULT_TIMEOUT:-180}
 
+is_ubuntu() { grep -qx ID=ubuntu /etc/os-release; }
+
 packages=()
 command -v curl >/dev/null || packages+=(curl)
 command -v openssl >/dev/null || packages+=(openssl)
 command -v ssh >/dev/null || packages+=(openssh-client)
 command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v pgrep >/dev/null || packages+=(procps)
-command -v chromium-headless-shell >/dev/null || packages+=(chromium-headless-shell)
+command -v chromium-headless-shell >/dev/null || is_ubuntu || packages+=(chromium-headless-shell)
 command -v slirp4netns >/dev/null || packages+=(slirp4netns)
 command -v xz >/dev/null || packages+=(xz-utils)
 for compressor in bzip2 lz4 zstd; do command -v "$compressor" >/dev/null || packages+=("$compressor"); done
@@ -140,13 +142,22 @@ install_python_client ansible 'ansible-core>=2.19,<2.20'
 install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
 install_python_client playwright 'playwright>=1.50'
 
+# Ubuntu has Chromium only as a snap, so Playwright downloads its own.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/python/playwright"
+if is_ubuntu && [ ! -e "$folder/.chromium" ]; then
+    echo "==> Installing Chromium"
+    PYTHONPATH=$folder python3 -m playwright install --with-deps --only-shell chromium >/dev/null
+    touch "$folder/.chromium"
+fi
+
 # make_root NAME PACKAGES: a fresh root of this distribution, with systemd, SSH and no compiler.
 make_root() {
-    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/$1" included=systemd,dbus,openssh-server,iproute2,procps,$2
+    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/$1" included=systemd,dbus,openssh-server,iproute2,procps,$2 components=main
+    ! is_ubuntu || components+=,universe
     if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$included" ] && [ "$(id -u)" = 0 ]; then
         echo "==> Making a fresh $1"
         rm -rf --one-file-system "$folder" "$folder.part"
-        unshare --mount mmdebstrap --quiet --variant=minbase --include="$included" \
+        unshare --mount mmdebstrap --quiet --variant=minbase --components="$components" --include="$included" \
             "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
         echo "$included" >"$folder.part/.installed"
         mv "$folder.part" "$folder"

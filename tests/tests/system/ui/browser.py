@@ -37,8 +37,8 @@ def ui(*flags: str) -> Iterator[str]:
 @contextmanager
 def chromium() -> Iterator[Page]:
     """A tab, in which no script may fail and no dialog may open."""
-    program = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-    assert program, "chromium is missing: run scripts/setup-tests.sh"
+    # Without it, Playwright starts its own, which scripts/setup-tests.sh installs on Ubuntu.
+    program = shutil.which("chromium-headless-shell")
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=program, args=FLAGS).new_page(viewport=DESKTOP)
         page.set_default_timeout(TIMEOUT_MS)
