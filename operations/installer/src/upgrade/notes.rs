@@ -120,6 +120,12 @@ static NOTES: &[Note] = &[
     },
     Note {
         since: V0_6,
+        stops: false,
+        text: "a master with peers does not start without its server token, so put back",
+        affects: Affects::Machines("missing-token"),
+    },
+    Note {
+        since: V0_6,
         stops: true,
         text: "a new pod can have at most 10,000 environment variables, so these could not be replaced",
         affects: Affects::Objects(&["/api/v1/pods"], objects::has_too_many_variables),

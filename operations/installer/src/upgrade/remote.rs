@@ -252,6 +252,21 @@ mod tests {
         }
     }
 
+    #[test]
+    fn server_token_is_listed_only_while_it_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap();
+        let (store, token) = (path.join("server/store"), path.join("server/token"));
+        std::fs::create_dir_all(path.join("server/tls/etcd")).unwrap();
+        std::fs::create_dir_all(&store).unwrap();
+        let service = Service::start(&path, &path, &store);
+        let listed = || String::from_utf8(service.run(["missing-token", ""]).stdout).unwrap();
+
+        assert_eq!(listed(), format!("list:\n{}\n", token.display()));
+        std::fs::write(&token, "secret").unwrap();
+        assert_eq!(listed(), "list:\n");
+    }
+
     /// Checks that a rollback converts the data while the service is stopped, and restarts the service even if the conversion fails. The
     /// test uses `sh` in place of the service's binary, so the data conversion runs the script `convert-data` in the working directory.
     #[test]

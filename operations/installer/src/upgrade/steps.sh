@@ -30,6 +30,12 @@ find_store() {
         sed "s,\$,/$role/store," "/etc/xebec/$role.data-dir" 2>/dev/null || true
     fi | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done
 }
+# DATA_DIR/server of a running master. The store's real path does not lead there if the data directory only links to it, but the service has
+# that directory open too.
+find_server() {
+    open_files | sed -e 's,/store/LOCK$,,' -e t -e 's,$,/server,' |
+        while read -r one; do [ ! -d "$one/tls/etcd" ] || [ ! -f "$one/store/LOCK" ] || echo "$one"; done | sed -n 1p
+}
 # The service's arguments, each ended by a zero byte.
 arguments() {
     if [ "$state" = running ]; then
@@ -122,10 +128,13 @@ node-archive)
     echo list:
     [ ! -e /opt/xebec/libexec/containerd ] || echo /opt/xebec
     ;;
+missing-token)
+    echo list:
+    server=$(find_server)
+    [ "$role" != server ] || [ -z "$server" ] || [ -s "$server/token" ] || echo "$server/token"
+    ;;
 snapshot)
-    # The store's real path does not lead to the data directory if that only links to it, but the service has that directory open too.
-    server=$(open_files | sed -e 's,/store/LOCK$,,' -e t -e 's,$,/server,' |
-        while read -r one; do [ ! -d "$one/tls/etcd" ] || [ ! -f "$one/store/LOCK" ] || echo "$one"; done | sed -n 1p)
+    server=$(find_server)
     [ -n "$server" ] || fail "$unit has no data directory open"
     cd "$server/tls/etcd"
     umask 077
