@@ -120,8 +120,8 @@ static NOTES: &[Note] = &[
     },
     Note {
         since: V0_6,
-        stops: false,
-        text: "a master with peers does not start without its server token, so put back",
+        stops: true,
+        text: "a master with peers does not start without its server token, and a sole one replaces it, so put back",
         affects: Affects::Machines("missing-token"),
     },
     Note {
@@ -179,4 +179,16 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
         }
     }
     Ok(findings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The automatic rollback would start 0.5, which makes a new token. The saved one would then open no later snapshot.
+    #[test]
+    fn missing_server_token_stops_the_upgrade_to_0_6() {
+        let mut notes = between(&V0_5, &V0_6);
+        assert!(notes.any(|note| note.stops && matches!(note.affects, Affects::Machines("missing-token"))));
+    }
 }
