@@ -22,6 +22,16 @@ require_tagged_commit() {
     [ -n "$(git tag --list "$TAG" --points-at HEAD)" ] || fail "this commit does not have the tag $TAG"
     # The checks of upgrades and costs would compare this version with itself.
     ! grep -qF "## $version (commit " CHANGELOG.md || fail "CHANGELOG.md says that $version is already released"
+    # The packages contain the changelog.
+    ! grep -qi "^## $version\b.*unreleased" CHANGELOG.md ||
+        fail "CHANGELOG.md calls $version unreleased: remove that word from the heading, commit, and move the tag"
+}
+
+# What the step `package` needs. It is checked first, because the gate before that step takes an hour.
+require_inputs_of_package() {
+    ! compgen -G 'dist/xebec[-_]*' >/dev/null ||
+        fail "dist/ has files of an earlier build, which would be published too: remove them, or name the steps after 'package' in STEPS"
+    [[ ${PGO:-yes} = yes || -f $PGO ]] || fail "PGO=$PGO: no such file"
 }
 
 require_packages() {
@@ -60,11 +70,11 @@ step_gate() {
 }
 
 step_package() {
-    ! compgen -G 'dist/xebec[-_]*' >/dev/null || fail "dist/ has files of an earlier build, which would be published too: remove them"
     rm -f "$stamp"
     [ -n "${CRICTL-}" ] || scripts/fetch-crictl.sh "$work"
     CRICTL=${CRICTL:-$work/crictl} PGO=${PGO-yes} make kubectl package OUT=dist
     [ -s "$archive" ] || fail "'make package' did not write $archive"
+    require_tagged_commit
     git rev-parse HEAD >"$stamp"
 }
 
@@ -79,6 +89,8 @@ step_costs() {
         require_packages
         unpack "$RELEASED_ARCHIVE" "$work/released"
         unpack "$archive" "$work/new"
+        [ "$("$work/released/bin/xebec" --version)" != "$("$work/new/bin/xebec" --version)" ] ||
+            fail "RELEASED_ARCHIVE has version $version: name the archive of the last release"
         make check-costs "RELEASED=$work/released/bin/xebec" "NEW=$work/new/bin/xebec"
     else
         # The packaged binary is profile-guided, which would hide a regression against a build without a profile.
@@ -122,10 +134,13 @@ for step; do
 done
 [[ -z ${RELEASED_ARCHIVE-} || -f $RELEASED_ARCHIVE ]] || fail "RELEASED_ARCHIVE=$RELEASED_ARCHIVE: no such file"
 require_tagged_commit
+[[ " $* " != *" package "* ]] || require_inputs_of_package
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 for step; do
     echo "==> Release $version: $step"
     "step_$step"
+    # The tree may have changed during the step.
+    require_tagged_commit
 done
 echo "==> Release $version: these steps passed: $*"

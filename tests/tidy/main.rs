@@ -1,9 +1,11 @@
-//! The project's rules that no compiler checks. It reads the repository as text and has no dependencies, so it runs in seconds.
+//! The project's rules that no compiler checks. It reads the repository as text, or runs a script on stand-ins. It has no dependencies,
+//! so it runs in seconds.
 
 mod blocking;
 mod code;
 mod dependencies;
 mod docs;
+mod release;
 mod words;
 
 use std::path::{Path, PathBuf};
