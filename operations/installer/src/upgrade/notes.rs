@@ -188,7 +188,8 @@ mod tests {
     /// The automatic rollback would start 0.5, which makes a new token. The saved one would then open no later snapshot.
     #[test]
     fn missing_server_token_stops_the_upgrade_to_0_6() {
-        let mut notes = between(&V0_5, &V0_6);
+        let (from, to) = (V0_5, V0_6);
+        let mut notes = between(&from, &to);
         assert!(notes.any(|note| note.stops && matches!(note.affects, Affects::Machines("missing-token"))));
     }
 }
