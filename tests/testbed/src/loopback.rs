@@ -95,6 +95,8 @@ impl Loopback {
                 .arg(format!("--advertise-address={address}"))
                 // A range for each of many thousand nodes.
                 .arg("--cluster-cidr=10.128.0.0/9")
+                // The largest fleet exceeds the default quota.
+                .arg(format!("--quota-backend-bytes={}", 8_u64 << 30))
                 .arg(format!("--https-port={https_port}"))
                 .arg(format!("--store-peer-port={peer_port}"))
                 .arg("--data-dir")
