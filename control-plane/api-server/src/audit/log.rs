@@ -4,7 +4,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -176,7 +176,7 @@ impl Output {
             return Ok(Self::Standard);
         }
         let (file, inode) = open(&config.path)?;
-        Ok(Self::File(LogFile { config: config.clone(), file, inode }))
+        Ok(Self::File(LogFile { config: config.clone(), file, inode, is_at_line_start: false }))
     }
 
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
@@ -196,6 +196,8 @@ struct LogFile {
     config: AuditConfig,
     file: File,
     inode: Inode,
+    /// Whether the last write to this file is known to be complete. A loss of power or a full disk can leave a part of a line.
+    is_at_line_start: bool,
 }
 
 /// The device and the inode number of a file.
@@ -211,6 +213,12 @@ fn open(path: &Path) -> io::Result<(File, Inode)> {
     Ok((file, (metadata.dev(), metadata.ino())))
 }
 
+/// Returns whether the last of the file's `size` bytes is not a line feed. Returns false if the file is empty or cannot be read.
+fn ends_within_a_line(path: &Path, size: u64) -> bool {
+    let mut last = [0];
+    size > 0 && File::open(path).and_then(|file| file.read_exact_at(&mut last, size - 1)).is_ok() && last != *b"\n"
+}
+
 impl LogFile {
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         // Another program, such as logrotate, may have moved, deleted or truncated the file.
@@ -218,14 +226,20 @@ impl LogFile {
             Ok(found) if (found.dev(), found.ino()) == self.inode => found.len(),
             _ => {
                 (self.file, self.inode) = open(&self.config.path)?;
+                self.is_at_line_start = false;
                 self.file.metadata()?.len()
             }
         };
+        if !std::mem::take(&mut self.is_at_line_start) && ends_within_a_line(&self.config.path, size) {
+            self.file.write_all(b"\n")?;
+        }
         let limit = self.config.max_size_megabytes.saturating_mul(MEGABYTE);
         if limit > 0 && size > 0 && size + lines.len() as u64 > limit {
             self.rotate()?;
         }
-        self.file.write_all(lines)
+        self.file.write_all(lines)?;
+        self.is_at_line_start = true;
+        Ok(())
     }
 
     fn rotate(&mut self) -> io::Result<()> {
@@ -342,6 +356,35 @@ mod tests {
             assert_eq!(fs::read(&path).expect("there").len(), line.len());
             assert!(backups(&path).expect("listed").is_empty());
         }
+    }
+
+    #[test]
+    fn first_audit_event_after_a_start_has_a_line_of_its_own() {
+        for (found, expected) in [("", ""), ("{}\n", "{}\n"), ("{\"ki", "{\"ki\n"), ("{}\n\0\0", "{}\n\0\0\n")] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let path = directory.path().join("audit.log");
+            fs::write(&path, found).expect("written");
+            let mut output = Output::open(&config(path.clone())).expect("opens");
+            output.write(b"one\n").expect("written");
+            output.write(b"two\n").expect("written");
+            assert_eq!(fs::read_to_string(&path).expect("there"), format!("{expected}one\ntwo\n"));
+        }
+    }
+
+    #[test]
+    fn audit_event_after_a_failed_write_has_a_line_of_its_own() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        let Output::File(mut log) = Output::open(&config(path.clone())).expect("opens") else {
+            panic!("a file");
+        };
+        log.write(b"one\n").expect("written");
+        let mut writable = std::mem::replace(&mut log.file, File::open(&path).expect("there"));
+        log.write(b"two\n").expect_err("the file is read-only");
+        writable.write_all(b"tw").expect("the part that a full disk takes");
+        log.file = writable;
+        log.write(b"three\n").expect("written");
+        assert_eq!(fs::read_to_string(&path).expect("there"), "one\ntw\nthree\n");
     }
 
     #[test]
