@@ -155,16 +155,20 @@ impl Status {
     }
 
     async fn add_cluster(&mut self, cluster: &ClusterAccess, client: &Client, version: String, local: &Local) {
-        let readyz = self.unless_failed("health checks", in_time(masters::readyz(client)).await);
-        let is_ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
-        self.summary = format!("API: {}, {version}", if is_ready { "ready" } else { "not ready" });
-        (self.api.ready, self.api.version) = (is_ready, Some(version));
+        let mut api_problems = self.ask_readiness(client).await;
+        let was_ready = self.api.ready;
         let (masters, nodes, certificates, held_back) = tokio::join!(
             masters::ask(cluster, client),
-            in_time(async { if is_ready { nodes(client).await } else { nodes::list_cached(client).await } }),
+            in_time(async { if was_ready { nodes(client).await } else { nodes::list_cached(client).await } }),
             in_time(certificate::ask(client)),
             in_time(workloads::held_back(client)),
         );
+        if was_ready {
+            // A master stays ready for some seconds after it has lost its quorum, and the requests above may have waited for that long.
+            api_problems = self.ask_readiness(client).await;
+        }
+        self.summary = format!("API: {}, {version}", if self.api.ready { "ready" } else { "not ready" });
+        self.api.version = Some(version);
         self.masters = self.unless_failed("masters", masters);
         self.nodes = self.unless_failed("nodes", nodes);
         self.certificates = self.unless_failed("certificates", certificates);
@@ -174,14 +178,23 @@ impl Status {
         for (who, problem) in self.redundancy.iter().flat_map(|view| &view.problems) {
             problems.add(who, problem.clone());
         }
-        match &self.masters {
-            Some(masters) => masters::add_problems(masters, problems),
-            None => problems.add_all("API", &readyz.map(|readyz| readyz.problems).unwrap_or_default()),
+        if let Some(masters) = &self.masters {
+            masters::add_problems(masters, problems);
+        }
+        if self.masters.is_none() || self.api.ready != was_ready {
+            problems.add_all("API", &api_problems);
         }
         if let Some(nodes) = &self.nodes {
             nodes::add_problems(nodes, |name| local.has_problems_of_node(name), problems);
             self.notes.extend(nodes::notes(nodes));
         }
+    }
+
+    /// Records whether the API is ready, and returns the problems of its health checks.
+    async fn ask_readiness(&mut self, client: &Client) -> Vec<Problem> {
+        let readyz = self.unless_failed("health checks", in_time(masters::readyz(client)).await);
+        self.api.ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
+        readyz.map(|readyz| readyz.problems).unwrap_or_default()
     }
 
     /// Returns the value of `outcome`, or records its error as a problem of `part`. A permission that the caller lacks does not count as a

@@ -29,6 +29,15 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
     })?;
     second.kill()?;
     third.kill()?;
+    // The master is still ready when the command begins, and is not when the command's reads have timed out.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a part of the time for which a master without a quorum stays ready"
+    )]
+    std::thread::sleep(Duration::from_secs(2));
+    let station = Workstation::with_master(first.data_dir())?;
+    station.says("status", "API: not ready")?;
+
     let mut agents = Vec::new();
     for (last, name, token) in [(14, "a1", PRE_SHARED.to_owned()), (15, "a2", format!("--token={}", generated.trim()))]
     {
@@ -39,7 +48,6 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
         eventually("the agent's advice", WAIT_TIMEOUT, || contains(&std::fs::read_to_string(agent.log())?, ADVICE))?;
     }
 
-    let station = Workstation::with_master(first.data_dir())?;
     let check = format!("check agent --data-dir new --server {url} --token");
     for (command, expected) in [
         ("kubeconfig".to_owned(), "current-context: xebec-"),
