@@ -30,11 +30,6 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
     second.kill()?;
     third.kill()?;
     // The master is still ready when the command begins, and is not when the command's reads have timed out.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a part of the time for which a master without a quorum stays ready"
-    )]
-    std::thread::sleep(Duration::from_secs(2));
     let station = Workstation::with_master(first.data_dir())?;
     station.says("status", "API: not ready")?;
 
