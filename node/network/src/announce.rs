@@ -3,6 +3,7 @@
 //! | Module | Does |
 //! |---|---|
 //! | `pool` | answers ARP and NDP for the addresses of LoadBalancer Services, without assigning them to an interface |
+//! | `thread` | runs `pool` on a thread of its own, with a high priority |
 //! | `candidates` | computes which load balancer addresses this node may hold, and how well it would serve each |
 //! | `election` | decides when a machine may take an address, and elects the node that holds each load balancer address |
 //! | `identity` | learns the cluster's UID |
@@ -24,6 +25,7 @@ mod socket;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod thread;
 mod virtual_ip;
 
 use std::net::IpAddr;
@@ -56,6 +58,9 @@ pub enum AnnounceError {
     /// The kernel refused a packet socket or a packet.
     #[error("cannot use a packet socket")]
     Socket(#[from] std::io::Error),
+    /// The system refused a thread, or the descriptors of its runtime.
+    #[error("cannot start a thread")]
+    Thread(#[source] std::io::Error),
     /// The IP address cannot be announced, because the network interface is down or the kernel refused to assign the address.
     #[error(transparent)]
     Network(#[from] NetworkError),

@@ -1,6 +1,7 @@
 //! The Ethernet interfaces of this machine, and the one on which an address is announced.
 
 use std::net::IpAddr;
+use std::sync::mpsc;
 
 use ipnet::IpNet;
 use nix::net::if_::InterfaceFlags;
@@ -11,6 +12,8 @@ use super::AnnounceError;
 use super::packets::Mac;
 use crate::error::NetworkError;
 use crate::kernel::notifications::LinkWatch;
+
+const THREAD_LIVES: &str = "the thread that lists the interfaces responds until it has no more requests";
 
 /// A network interface on which ARP and NDP can be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,31 +50,32 @@ impl Link {
 pub(super) struct Links {
     pub(super) current: Vec<Link>,
     watch: LinkWatch,
+    /// Asks the thread for a list. The thread lives as long as this sender, because the start of a thread also waits while pods start.
+    requests: mpsc::Sender<oneshot::Sender<Vec<Link>>>,
     reading: Option<oneshot::Receiver<Vec<Link>>>,
 }
 
 impl Links {
-    pub(super) fn new() -> Result<Links, NetworkError> {
-        Ok(Links { watch: LinkWatch::new()?, current: read(), reading: None })
+    pub(super) fn new() -> Result<Links, AnnounceError> {
+        let (requests, received) = mpsc::channel::<oneshot::Sender<_>>();
+        let respond = move || received.into_iter().for_each(|reply| _ = reply.send(read()));
+        std::thread::Builder::new().name("list-links".to_owned()).spawn(respond).map_err(AnnounceError::Thread)?;
+        Ok(Links { watch: LinkWatch::new()?, current: read(), requests, reading: None })
     }
 
     /// Waits until the machine's network interfaces have changed and have been listed again. It is cancel safe.
     pub(super) async fn changed(&mut self) {
-        loop {
-            if let Some(reading) = &mut self.reading {
-                let outcome = reading.await;
-                self.reading = None;
-                // If no thread could start, the next change or resync tries again.
-                if let Ok(links) = outcome {
-                    self.current = links;
-                    return;
-                }
+        let reading = match &mut self.reading {
+            Some(reading) => reading,
+            None => {
+                self.watch.changed().await;
+                let (reply, reading) = oneshot::channel();
+                self.requests.send(reply).expect(THREAD_LIVES);
+                self.reading.insert(reading)
             }
-            self.watch.changed().await;
-            let (sender, receiver) = oneshot::channel();
-            self.reading = Some(receiver);
-            let _ = std::thread::Builder::new().spawn(move || sender.send(read()));
-        }
+        };
+        self.current = reading.await.expect(THREAD_LIVES);
+        self.reading = None;
     }
 }
 

@@ -23,6 +23,7 @@ use super::packets::{self, Claim, Mac, Packet, Request, Sender};
 use super::parked::{self, Parked, park, still_parked, unpark_all};
 use super::socket::{PacketSocket, Received, join_solicited_node_group};
 use super::standby::Standby;
+use super::thread::run_with_priority;
 use crate::agent::NodeAgent;
 use crate::checkpoint::Checkpoint;
 use crate::local_node::LocalNode;
@@ -70,7 +71,11 @@ pub(crate) struct Pool {
 /// interfaces, so that the kernel responds for them while the agent is down.
 ///
 /// It uses neither sockets nor timers while no Service has a pool address.
-pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
+pub(crate) async fn run(pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
+    run_with_priority(serve_and_park(pool, stop.clone())).await.map_err(AnnounceError::Thread)?
+}
+
+async fn serve_and_park(mut pool: Pool, stop: CancellationToken) -> Result<(), AnnounceError> {
     let (mut announcer, resumed) = (None, still_parked(&pool.parked).await);
     let checkpoint = pool.parked.clone();
     // `serve` advertises the resumed addresses before it first waits, so the kernel responds for them until this process does.

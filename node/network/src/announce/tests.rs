@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -99,18 +100,11 @@ fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropG
     kill.drop_guard()
 }
 
-/// Starts an announcer. `name` is that of the node, and may end with `@` and the UID of its cluster.
-fn start_agent(
-    node: &Namespace,
-    name: &str,
-    services: &Arc<ServiceCache>,
-    agent_dir: &std::path::Path,
-    stop: &CancellationToken,
-    kill: &CancellationToken,
-) -> std::thread::JoinHandle<()> {
+/// Returns the inputs of an announcer. `name` is that of the node, and may end with `@` and the UID of its cluster.
+fn pool(name: &str, services: &Arc<ServiceCache>, agent_dir: &std::path::Path) -> Pool {
     let (name, cluster) = name.split_once('@').unwrap_or((name, "cluster"));
     let agent: Arc<Warnings> = WARNINGS.with(Arc::clone);
-    let pool = Pool {
+    Pool {
         cluster_uid: watch::channel(Some(cluster.to_owned())).1,
         node_name: name.to_owned(),
         interface: None,
@@ -123,11 +117,25 @@ fn start_agent(
         balancing: Default::default(),
         parked: super::parked_checkpoint(agent_dir),
         standby: None,
-    };
-    let stop = stop.clone();
-    let running = kill.clone().run_until_cancelled_owned(async move { run(pool, &stop).await });
+    }
+}
+
+/// Runs `agent` on a thread in the node's namespace, with a runtime that has no other thread.
+fn spawn_on(node: &Namespace, agent: impl Future<Output = ()> + Send + 'static) -> std::thread::JoinHandle<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    node.run(|| std::thread::spawn(move || _ = runtime.block_on(running).transpose().unwrap()))
+    node.run(|| std::thread::spawn(move || runtime.block_on(agent)))
+}
+
+fn start_agent(
+    node: &Namespace,
+    name: &str,
+    services: &Arc<ServiceCache>,
+    agent_dir: &std::path::Path,
+    stop: &CancellationToken,
+    kill: &CancellationToken,
+) -> std::thread::JoinHandle<()> {
+    let (pool, stop, kill) = (pool(name, services, agent_dir), stop.clone(), kill.clone());
+    spawn_on(node, async move { _ = kill.run_until_cancelled(run(pool, &stop)).await.transpose().unwrap() })
 }
 
 fn put_service(services: &ServiceCache, policy: &str) {
@@ -336,19 +344,23 @@ fn load_balancer_ip_stays_on_one_node_and_a_conflict_is_reported_if_election_pac
     }
 }
 
-/// Waits until the second node has sent `probes` ARP probes, which test whether an address is in use. Throughout that time, it asserts that
-/// both test addresses still resolve to the first node.
-fn stays_at_first_node(client: &Namespace, probes: usize) {
-    let rules = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff:ff:ff counter";
+/// Matches the second node's ARP probes, which test whether an address is in use.
+const PROBES: &str = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff:ff:ff";
+/// Matches the first node's advertisements.
+const ADVERTISEMENTS: &str = "iifname node0 ether type 0x88b5";
+
+/// Waits until `count` frames have matched the nftables expression `frames`. Throughout that time, it asserts that both test addresses
+/// still resolve to the first node.
+fn stays_at_first_node(client: &Namespace, count: usize, frames: &str) {
     client.sh(&format!(
-        "nft 'table bridge probes {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}'"
+        "nft 'table bridge seen {{ chain c {{ type filter hook prerouting priority 0; {frames} counter; }}; }}'"
     ));
-    eventually("the other node probes", || {
+    eventually(frames, || {
         assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [0, 0]);
-        let counted = client.sh("nft list table bridge probes | grep -o 'packets [0-9]*' | cut -c9-");
-        (counted.trim().parse::<usize>().unwrap() >= probes).then_some(())
+        let counted = client.sh("nft list table bridge seen | grep -o 'packets [0-9]*' | cut -c9-");
+        (counted.trim().parse::<usize>().unwrap() >= count).then_some(())
     });
-    client.sh("nft delete table bridge probes");
+    client.sh("nft delete table bridge seen");
 }
 
 /// Starts the second node, and waits until it has heard the advertisements of the first.
@@ -381,16 +393,40 @@ fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_resta
     let _second = second_node(&client, &nodes[1], &services);
 
     client.sh("nft 'table bridge loss { chain c { type filter hook forward priority 0; ether daddr ff:ff:ff:ff:ff:ff drop; }; }'");
-    stays_at_first_node(&client, 3);
+    stays_at_first_node(&client, 3, PROBES);
     client.sh("nft delete table bridge loss");
 
     stop.cancel();
     agent.join().unwrap();
-    stays_at_first_node(&client, 7);
+    stays_at_first_node(&client, 7, PROBES);
     start(&never);
     let is_parked = || ADDRESSES.iter().any(|a| nodes[0].sh("ip address").contains(a));
     eventually("the agent takes over", || (!is_parked()).then_some(()));
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+}
+
+#[test]
+fn load_balancer_ip_stays_on_its_node_while_the_other_tasks_of_the_agent_stand_still() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let (pool, stall) = (pool(NAMES[0], &services, "/nonexistent".as_ref()), CancellationToken::new());
+    let (_running, test_ended) = std::sync::mpsc::channel::<()>();
+    let stalling = stall.clone().cancelled_owned().map(move |()| test_ended.recv());
+    spawn_on(&nodes[0], async move {
+        let never = CancellationToken::new();
+        tokio::select! {
+            ended = run(pool, &never) => ended.unwrap(),
+            _ = stalling => {}
+        }
+    });
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+    let _second = second_node(&client, &nodes[1], &services);
+
+    stall.cancel();
+    stays_at_first_node(&client, 10, ADVERTISEMENTS);
 }
 
 #[test]
