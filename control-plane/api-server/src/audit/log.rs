@@ -230,12 +230,13 @@ impl LogFile {
                 self.file.metadata()?.len()
             }
         };
-        if !std::mem::take(&mut self.is_at_line_start) && ends_within_a_line(&self.config.path, size) {
-            self.file.write_all(b"\n")?;
-        }
+        let was_at_line_start = std::mem::take(&mut self.is_at_line_start);
         let limit = self.config.max_size_megabytes.saturating_mul(MEGABYTE);
         if limit > 0 && size > 0 && size + lines.len() as u64 > limit {
+            // It comes before any write, because it may free the space that a write needs.
             self.rotate()?;
+        } else if !was_at_line_start && ends_within_a_line(&self.config.path, size) {
+            self.file.write_all(b"\n")?;
         }
         self.file.write_all(lines)?;
         self.is_at_line_start = true;
@@ -385,6 +386,20 @@ mod tests {
         log.file = writable;
         log.write(b"three\n").expect("written");
         assert_eq!(fs::read_to_string(&path).expect("there"), "one\ntw\nthree\n");
+    }
+
+    #[test]
+    fn audit_log_is_rotated_even_if_its_torn_line_cannot_be_ended() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        fs::write(&path, vec![b'x'; MEGABYTE as usize]).expect("written");
+        let config = AuditConfig { max_size_megabytes: 1, ..config(path.clone()) };
+        let Output::File(mut log) = Output::open(&config).expect("opens") else {
+            panic!("a file");
+        };
+        log.file = File::options().write(true).open("/dev/full").expect("there");
+        log.write(b"one\n").expect("written");
+        assert_eq!(fs::read_to_string(&path).expect("there"), "one\n");
     }
 
     #[test]
