@@ -2,8 +2,9 @@
 //!
 //! | Module | Does |
 //! |---|---|
-//! | `pool` | answers ARP and NDP for the addresses of LoadBalancer Services, without assigning them to an interface |
-//! | `thread` | runs `pool` on a thread of its own, with a high priority |
+//! | `pool` | follows the Services and the node's state, and tells `announcer` what to announce |
+//! | `announcer` | answers ARP and NDP for the addresses of LoadBalancer Services, without assigning them to an interface |
+//! | `thread` | runs `announcer` on a thread of its own, with a high priority |
 //! | `candidates` | computes which load balancer addresses this node may hold, and how well it would serve each |
 //! | `election` | decides when a machine may take an address, and elects the node that holds each load balancer address |
 //! | `identity` | learns the cluster's UID |
@@ -13,6 +14,7 @@
 //! | `links`, `expiring` | choose the interface for an address, and add the address to it with a lifetime |
 //! | `packets`, `socket` | build and parse the packets, and send and receive them |
 
+mod announcer;
 mod candidates;
 mod election;
 mod expiring;

@@ -4,24 +4,18 @@
 //! service proxy's rules handle the packets that then arrive. This has three effects: an address moves to another node if the agent
 //! freezes, it is never used as a source address, and it exposes no port of the node.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, UdpSocket};
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::AnnounceError;
-use super::candidates::{Candidates, Fitness, OwnState, candidates, pool_addresses};
-use super::election::Election;
+use super::announcer::{self, Desired, Node};
+use super::candidates::{OwnState, candidates, pool_addresses};
 use super::identity::id_of;
-use super::links::{self, Link, Links};
-use super::packets::{self, Claim, Mac, Packet, Request, Sender};
-use super::parked::{self, Parked, park, still_parked, unpark_all};
-use super::socket::{PacketSocket, Received, join_solicited_node_group};
+use super::parked::Parked;
 use super::standby::Standby;
 use super::thread::run_with_priority;
 use crate::agent::NodeAgent;
@@ -29,20 +23,6 @@ use crate::checkpoint::Checkpoint;
 use crate::local_node::LocalNode;
 use crate::routes::{Balancing, Published};
 use crate::services::{ServiceCache, ServiceState};
-
-/// How long a host counts as an election peer after its last advertisement. A peer's ARP and NDP packets are not treated as an address
-/// conflict, because the election decides which peer holds the address.
-const PEER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node still counts as the holder of a pool address after its last advertisement, as long as it keeps responding to ARP or NDP
-/// for that address.
-const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECONDS as u64);
-/// The maximum number of other nodes that are tracked in the elections for load balancer addresses. A limit is needed because their
-/// advertisement packets are not authenticated.
-const MAX_PEERS: usize = 4096;
-/// The minimum time between two Events about the same address conflict. For this long, the node also lists the address as unusable.
-const REPORT_INTERVAL: Duration = Duration::from_secs(600);
-/// The maximum number of unusable addresses that a node lists.
-const MAX_UNUSABLE: usize = 256;
 
 /// The inputs and outputs of the task that announces the IP addresses of the load balancer pool on the local network.
 pub(crate) struct Pool {
@@ -71,85 +51,54 @@ pub(crate) struct Pool {
 /// interfaces, so that the kernel responds for them while the agent is down.
 ///
 /// It uses neither sockets nor timers while no Service has a pool address.
-pub(crate) async fn run(pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
-    run_with_priority(serve_and_park(pool, stop.clone())).await.map_err(AnnounceError::Thread)?
-}
-
-async fn serve_and_park(mut pool: Pool, stop: CancellationToken) -> Result<(), AnnounceError> {
-    let (mut announcer, resumed) = (None, still_parked(&pool.parked).await);
-    let checkpoint = pool.parked.clone();
-    // `serve` advertises the resumed addresses before it first waits, so the kernel responds for them until this process does.
-    let serving = async {
-        let serving = serve(&mut pool, &mut announcer, resumed);
-        join(serving, unpark_all(&checkpoint)).await.0
+pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
+    let (forwarded, for_standby) = watch::channel(Parked::new());
+    let node = Node {
+        name: pool.node_name.clone(),
+        interface: pool.interface.clone(),
+        agent: pool.agent.clone(),
+        balancing: pool.balancing.clone(),
+        parked: pool.parked.clone(),
+        forwarded,
     };
-    if let Some(outcome) = stop.run_until_cancelled(serving).await {
-        return outcome;
-    }
-    let Some(mut announcer) = announcer else {
-        return Ok(());
+    let standby = pool.standby.take();
+    let standing_by = async {
+        match standby {
+            Some(standby) => standby.follow(for_standby).await,
+            None => pending().await,
+        }
     };
-    let held = announcer.forwarded();
-    // Parking can wait for the kernel, and one probe without a response gives an address to another node.
-    let responding = async {
-        while announcer.serve_until_links_change().await.is_ok() {}
-        std::future::pending::<()>().await;
-    };
+    let (desired, for_announcer) = watch::channel(pool.desired(&pool.health.problems()));
     tokio::select! {
-        () = park(&held, &pool.parked) => {}
-        () = responding => {}
-    }
-    Ok(())
-}
-
-async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: Parked) -> Result<(), AnnounceError> {
-    let mut progress = pool.services.progress();
-    loop {
-        let problems = pool.health.problems();
-        let (addresses, candidates) = pool.candidates(&problems);
-        if announcer.is_none() && !addresses.is_empty() {
-            *announcer = Some(Announcer::open(pool)?);
-        }
-        let resumed = std::mem::take(&mut resumed);
-        if let Some(announcer) = announcer {
-            announcer.addresses = addresses;
-            announcer.own.cluster = pool.cluster_id();
-            if announcer.candidates != candidates {
-                announcer.candidates = candidates;
-                announcer.place(pool, &resumed)?;
-            }
-        }
-        if let Some(idle) = announcer.take_if(|announcer| announcer.addresses.is_empty()) {
-            pool.standby = idle.standby;
-            pool.balancing.send_modify(|own| own.unusable.clear());
-        }
-        loop {
-            let event = async {
-                match announcer.as_mut() {
-                    Some(announcer) => announcer.serve_until_links_change().await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                Ok(()) = progress.changed() => break,
-                Ok(()) = pool.cluster_uid.changed() => break,
-                Ok(()) = pool.node.changed() => break,
-                Ok(()) = pool.routes.changed() => break,
-                _ = pool.health.changed_from(&problems) => break,
-                served = event => served?,
-            }
-            if let Some(announcer) = announcer {
-                announcer.place(pool, &Parked::new())?;
-            }
-        }
+        ended = run_with_priority(announcer::run(node, for_announcer, stop.clone())) => ended.map_err(AnnounceError::Thread)?,
+        never = pool.publish(desired) => match never {},
+        never = standing_by => match never {},
     }
 }
 
 impl Pool {
-    /// Returns two sets of addresses: all load balancer pool addresses that are assigned to Services, and those of them that this node is
-    /// eligible to announce. Both are empty if this node must not announce any address.
-    fn candidates(&mut self, problems: &[health::Problem]) -> (BTreeSet<IpAddr>, Candidates) {
+    /// Keeps `desired` up to date.
+    async fn publish(&mut self, desired: watch::Sender<Desired>) -> Infallible {
+        let mut progress = self.services.progress();
+        loop {
+            let problems = self.health.problems();
+            let next = self.desired(&problems);
+            if *desired.borrow() != next {
+                desired.send_replace(next);
+            }
+            tokio::select! {
+                Ok(()) = progress.changed() => {}
+                Ok(()) = self.cluster_uid.changed() => {}
+                Ok(()) = self.node.changed() => {}
+                Ok(()) = self.routes.changed() => {}
+                _ = self.health.changed_from(&problems) => {}
+            }
+        }
+    }
+
+    fn desired(&mut self, problems: &[health::Problem]) -> Desired {
         self.saved.take_if(|_| self.services.synced());
+        let cluster = self.cluster_uid.borrow().as_deref().map_or(0, id_of);
         let node = self.node.borrow().clone();
         let routes = self.routes.borrow().clone().unwrap_or_default();
         let own = OwnState {
@@ -159,296 +108,10 @@ impl Pool {
             silent_nodes: &routes.silent_nodes,
         };
         if node.excluded || !node.eligible {
-            return Default::default();
+            return Desired { cluster, ..Desired::default() };
         }
         let listed = self.services.state();
         let state = self.saved.as_ref().unwrap_or(&listed);
-        (pool_addresses(state), candidates(state, &own))
-    }
-
-    /// Returns the id that tells this cluster's advertisements from those of others on the link, or 0 while it is unknown.
-    fn cluster_id(&self) -> u64 {
-        self.cluster_uid.borrow().as_deref().map_or(0, id_of)
-    }
-}
-
-/// The state of the announcer, which answers ARP and NDP for the addresses of the load balancer pool. It holds the packet sockets, and the
-/// elections in which the nodes decide which of them announces each address. There is one election for each network interface on which this
-/// node has been able to announce a pool address.
-struct Announcer {
-    own: Sender,
-    /// The pool addresses of all LoadBalancer Services. They include those that this node may not hold now, because the node may be the
-    /// next one to get a local endpoint of the Service, and may then hold its address.
-    addresses: BTreeSet<IpAddr>,
-    /// For each pool address, the MAC address of the node that last held it, and when that was last confirmed.
-    holders: BTreeMap<IpAddr, (Mac, Instant)>,
-    candidates: Candidates,
-    segments: BTreeMap<u32, Segment>,
-    /// The load balancer addresses that no network interface of this node can announce, and for which an Event has already reported that.
-    unplaced: BTreeSet<IpAddr>,
-    /// The time of the last election advertisement from each other node, keyed by the node's MAC address.
-    peers: BTreeMap<Mac, Instant>,
-    /// The time at which an Event last reported, for each address, that a host is using it or that its subnet reserves it.
-    conflicts: BTreeMap<IpAddr, Instant>,
-    agent: Arc<dyn NodeAgent>,
-    balancing: watch::Sender<Balancing>,
-    standby: Option<Standby>,
-    links: Links,
-    advertisements: PacketSocket,
-    arp: PacketSocket,
-    /// The packet socket on which IPv6 neighbor discovery (NDP) is answered. It is open only while there are IPv6 load balancer addresses,
-    /// because the kernel passes it every IPv6 packet.
-    ndp: Option<PacketSocket>,
-}
-
-struct Segment {
-    link: Link,
-    election: Election,
-    /// The load balancer addresses that this node holds on the network link. Each IPv6 address is mapped to the socket that keeps the node
-    /// in that address's multicast group.
-    held: BTreeMap<IpAddr, Option<UdpSocket>>,
-}
-
-impl Announcer {
-    fn open(pool: &mut Pool) -> Result<Announcer, AnnounceError> {
-        Ok(Announcer {
-            own: Sender { node: id_of(&pool.node_name), cluster: pool.cluster_id() },
-            addresses: BTreeSet::new(),
-            holders: BTreeMap::new(),
-            candidates: Candidates::new(),
-            segments: BTreeMap::new(),
-            unplaced: BTreeSet::new(),
-            peers: BTreeMap::new(),
-            conflicts: BTreeMap::new(),
-            agent: pool.agent.clone(),
-            balancing: pool.balancing.clone(),
-            standby: pool.standby.take(),
-            links: Links::new()?,
-            advertisements: PacketSocket::open(packets::ELECTION)?,
-            arp: PacketSocket::open(packets::ARP)?,
-            ndp: None,
-        })
-    }
-
-    /// Adds each pool address that this node could hold to the election on the network interface where it would be announced. Skips
-    /// interfaces that are down.
-    fn place(&mut self, pool: &Pool, resumed: &Parked) -> Result<(), AnnounceError> {
-        let (links, now) = (&self.links.current, Instant::now());
-        let mut placed: BTreeMap<u32, BTreeMap<IpAddr, Fitness>> = BTreeMap::new();
-        let reported = std::mem::take(&mut self.unplaced);
-        for (address, (service, fitness)) in &self.candidates {
-            match links::find(links, *address, pool.interface.as_deref()) {
-                Ok(link) if link.check().is_err() => {}
-                Ok(link) => {
-                    placed.entry(link.index).or_default().insert(*address, *fitness);
-                    let segment = self.segments.entry(link.index).or_insert_with(|| Segment {
-                        link: link.clone(),
-                        election: Election::new(self.own.node, now),
-                        held: BTreeMap::new(),
-                    });
-                    segment.link.clone_from(link);
-                }
-                Err(error) => {
-                    self.unplaced.insert(*address);
-                    // Another node may be in a subnet that this one lacks.
-                    if !matches!(error, AnnounceError::NoSubnet(_)) {
-                        self.conflicts.insert(*address, now);
-                    }
-                    if !reported.contains(address) {
-                        let message = format!("Node {} cannot announce: {error}", pool.node_name);
-                        let agent = &pool.agent;
-                        agent.record_warning(service.reference(), "AnnounceFailed", message);
-                    }
-                }
-            }
-        }
-        for (index, segment) in &mut self.segments {
-            let addresses = placed.get(index).cloned().unwrap_or_default();
-            let is_recent = |(_, heard): &(Mac, Instant)| now - *heard < HOLDER_TIMEOUT;
-            let had_holder = |address| self.holders.get(&address).is_some_and(is_recent);
-            segment.election.set_candidates(&addresses, had_holder, now);
-            for (_, address) in resumed.iter().filter(|(link, _)| link == index) {
-                segment.election.resume(*address, now);
-            }
-        }
-        if !self.candidates.keys().any(IpAddr::is_ipv6) {
-            self.ndp = None;
-        } else if self.ndp.is_none() {
-            self.ndp = Some(PacketSocket::open(packets::IPV6)?);
-        }
-        self.step()?;
-        self.segments.retain(|index, _| placed.contains_key(index));
-        Ok(())
-    }
-
-    /// Runs the elections that decide which node announces each pool address, and responds to ARP and NDP requests. Returns when the
-    /// machine's network interfaces change. It is cancel-safe.
-    async fn serve_until_links_change(&mut self) -> Result<(), AnnounceError> {
-        loop {
-            let due = self.segments.values().map(|s| s.election.next_step()).min();
-            let solicitation = async {
-                match &self.ndp {
-                    Some(socket) => socket.receive().await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = self.links.changed() => return Ok(()),
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.step()?,
-                packet = self.advertisements.receive() => self.receive(&packet?),
-                packet = self.arp.receive() => self.respond(&packet?, Request::from_arp),
-                packet = solicitation => self.respond(&packet?, Request::from_ipv6),
-            }
-        }
-    }
-
-    fn receive(&mut self, packet: &Received) {
-        let Some((sender, claims)) = packets::parse_advertisement(&packet.payload) else {
-            return;
-        };
-        if sender.is_foreign_to(self.own) {
-            self.receive_foreign(packet, sender, &claims);
-        } else if sender.node != self.own.node {
-            for claim in claims.iter().filter(|c| self.addresses.contains(&c.address)) {
-                self.holders.insert(claim.address, (packet.from, Instant::now()));
-            }
-            if let Some(segment) = self.segments.get_mut(&packet.link) {
-                segment.election.receive(sender.node, &claims, Instant::now());
-            }
-            if self.peers.len() < MAX_PEERS {
-                self.peers.insert(packet.from, Instant::now());
-            }
-        }
-    }
-
-    fn receive_foreign(&mut self, packet: &Received, sender: Sender, claims: &[Claim]) {
-        let keeps = self.own.cluster > sender.cluster;
-        for claim in claims {
-            let segment = self.segments.get_mut(&packet.link);
-            if segment.is_some_and(|segment| segment.election.receive_foreign(*claim, keeps, Instant::now())) {
-                let fix = "That host is a node of another cluster: give each cluster a --load-balancer-pool of its own";
-                self.report_conflict(claim.address, packet.from, fix);
-            }
-        }
-    }
-
-    fn report_conflict(&mut self, address: IpAddr, host: Mac, fix: &str) {
-        if let Some((service, _)) = self.candidates.get(&address)
-            && !self.conflicts.contains_key(&address)
-        {
-            self.conflicts.insert(address, Instant::now());
-            let message = format!("{}. {fix}", AnnounceError::InUse(address, host));
-            tracing::warn!("{message}");
-            self.agent.record_warning(service.reference(), "AddressConflict", message);
-        }
-    }
-
-    /// Processes the election advertisements of other nodes that are queued in the socket. Call it before deciding which addresses this
-    /// node holds, because this process may not have run for a while and may have missed some.
-    fn receive_waiting(&mut self) {
-        for packet in self.advertisements.waiting() {
-            self.receive(&packet);
-        }
-    }
-
-    fn notice_conflict(&mut self, packet: &Received) -> Option<()> {
-        let (address, now) = (packets::asserted_address(&packet.payload)?, Instant::now());
-        let Segment { link, election, .. } = self.segments.get_mut(&packet.link)?;
-        let is_holder = self.holders.get(&address).is_some_and(|(mac, _)| *mac == packet.from);
-        if packet.from == link.mac {
-            return None;
-        } else if is_holder || self.peers.contains_key(&packet.from) {
-            election.holder_responded(address, now);
-        } else if election.conflict(address, now) {
-            let fix = format!(
-                "Take the address out of --load-balancer-pool. If that host is a node, let the link of {} pass the Ethernet type {:#x}, \
-                 by which nodes elect a holder",
-                link.name,
-                packets::ELECTION
-            );
-            self.report_conflict(address, packet.from, &fix);
-        }
-        Some(())
-    }
-
-    fn respond(&mut self, packet: &Received, parse: fn(&[u8]) -> Option<Request>) {
-        self.receive_waiting();
-        self.notice_conflict(packet);
-        if let Some(Segment { link, election, .. }) = self.segments.get(&packet.link)
-            && let Some(request) = parse(&packet.payload)
-            && election.holds(request.target)
-        {
-            let response = request.response(link.mac, packet.from);
-            self.arp.send(link.index, &response);
-        }
-    }
-
-    fn step(&mut self) -> Result<(), AnnounceError> {
-        self.receive_waiting();
-        // The reply to a probe may be among them.
-        for packet in self.arp.waiting() {
-            self.respond(&packet, Request::from_arp);
-        }
-        for packet in self.ndp.as_ref().map(PacketSocket::waiting).unwrap_or_default() {
-            self.respond(&packet, Request::from_ipv6);
-        }
-        self.peers.retain(|_, heard| heard.elapsed() < PEER_TIMEOUT);
-        self.holders.retain(|_, (_, heard)| heard.elapsed() < HOLDER_TIMEOUT);
-        self.conflicts
-            .retain(|address, reported| reported.elapsed() < REPORT_INTERVAL || self.unplaced.contains(address));
-        for segment in self.segments.values_mut() {
-            let outgoing = segment.election.step(Instant::now());
-            segment.record_held()?;
-            let own = (segment.link.mac, Instant::now());
-            self.holders.extend(segment.election.held().map(|address| (address, own)));
-            // What drops the holder's broadcasts drops ours too.
-            let direct = outgoing.probe.iter().filter_map(|address| {
-                let (to, _) = *self.holders.get(address).filter(|(to, _)| *to != own.0)?;
-                Some(Packet { to, ..packets::probe(*address, segment.link.mac) })
-            });
-            for packet in outgoing.packets(self.own, segment.link.mac).chain(direct) {
-                self.advertisements.send(segment.link.index, &packet);
-            }
-        }
-        let held = self.segments.values().flat_map(|segment| segment.election.held()).collect();
-        self.balancing.send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
-        let unusable = self.conflicts.keys().copied().filter(|address| !self.holders.contains_key(address));
-        let unusable = unusable.take(MAX_UNUSABLE).collect();
-        self.balancing.send_if_modified(|own| std::mem::replace(&mut own.unusable, unusable) != own.unusable);
-        let forwarded = self.forwarded();
-        if let Some(standby) = &mut self.standby {
-            standby.set(forwarded);
-        }
-        Ok(())
-    }
-
-    /// Returns the pool addresses that this node holds and whose traffic its proxy rules keep forwarding even while the agent is down. Each
-    /// comes with its network interface.
-    fn forwarded(&self) -> Parked {
-        let segments = self.segments.iter();
-        segments.flat_map(|(link, segment)| segment.election.forwarded().map(|ip| (*link, ip))).collect()
-    }
-}
-
-impl Segment {
-    fn record_held(&mut self) -> std::io::Result<()> {
-        let (mut before, interface) = (std::mem::take(&mut self.held), &self.link.name);
-        for address in self.election.held() {
-            let membership = match (before.remove(&address), address) {
-                (Some(membership), _) => membership,
-                (None, address) => {
-                    tracing::info!(%address, interface, "announcing a load balancer address");
-                    match address {
-                        IpAddr::V4(_) => None,
-                        IpAddr::V6(v6) => Some(join_solicited_node_group(v6, self.link.index)?),
-                    }
-                }
-            };
-            self.held.insert(address, membership);
-        }
-        for address in before.into_keys() {
-            tracing::info!(%address, interface, "released a load balancer address");
-        }
-        Ok(())
+        Desired { cluster, addresses: pool_addresses(state), candidates: candidates(state, &own) }
     }
 }

@@ -5,6 +5,8 @@
 //! address that another node has taken, for example during a partition of the link, so that no address has two holders. It exits when the
 //! parked addresses expire, or when the next agent or `xebec halt` kills it.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -12,7 +14,8 @@ use std::time::Duration;
 
 use node_io::subprocess;
 use tokio::process::Child;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::AnnounceError;
 use super::packets;
@@ -24,13 +27,13 @@ use super::socket::PacketSocket;
 pub const COMMAND: &str = "pool-standby";
 /// The first word of the standby process's command line.
 const NAME: &str = "xebec-pool";
+/// The delay before a standby process that has exited is replaced.
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 /// The agent's handle to the standby process, which keeps the node's load balancer addresses reachable if the agent exits. When the handle
 /// is dropped, that process acts as if the agent had exited.
 pub(crate) struct Standby {
     agent_dir: PathBuf,
-    held: Parked,
-    process: Option<Child>,
 }
 
 impl Standby {
@@ -38,31 +41,39 @@ impl Standby {
     /// first kills the standby process of a previous agent.
     pub(crate) async fn new(agent_dir: &Path) -> Standby {
         end(agent_dir).await;
-        Standby { agent_dir: agent_dir.to_owned(), held: Parked::new(), process: None }
+        Standby { agent_dir: agent_dir.to_owned() }
     }
 
-    /// Sets the load balancer addresses that the standby process, a helper next to the agent, assigns to their interfaces if the agent
-    /// crashes. A new standby process is started if the addresses have changed, or if the old process has exited.
-    pub(super) fn set(&mut self, held: Parked) {
-        let has_ended = |process: &mut Child| !matches!(process.try_wait(), Ok(None));
-        if held == self.held && !self.process.as_mut().is_some_and(has_ended) {
-            return;
-        }
-        self.held = held;
-        if let Some(mut former) = self.process.take() {
-            // It may have ended already.
-            let _ = former.start_kill();
-        }
-        if !self.held.is_empty() {
-            let started = self.spawn().inspect_err(|error| {
+    /// Keeps a standby process running for the addresses in `held`. A new one is started if they change, or if the old one has exited.
+    pub(super) async fn follow(self, mut held: watch::Receiver<Parked>) -> Infallible {
+        loop {
+            let addresses = held.borrow_and_update().clone();
+            let started = (!addresses.is_empty()).then(|| self.spawn(&addresses)).transpose();
+            let mut process = started.unwrap_or_else(|error| {
                 tracing::warn!(%error, "failed to start {NAME}; load balancer addresses will move if the agent crashes");
+                None
             });
-            self.process = started.ok();
+            // `Child::wait` would close it, which tells the process that the agent has exited.
+            let _stdin = process.as_mut().and_then(|process| process.stdin.take());
+            let exited = async {
+                process.as_mut()?.wait().await.ok()?;
+                sleep(RESTART_DELAY).await;
+                Some(())
+            };
+            tokio::select! {
+                Ok(()) = held.changed() => {}
+                Some(()) = exited => {}
+                else => pending().await,
+            }
+            if let Some(former) = &mut process {
+                // It may have ended already.
+                let _ = former.start_kill();
+            }
         }
     }
 
-    fn spawn(&self) -> io::Result<Child> {
-        let addresses = serde_json::to_string(&self.held)?;
+    fn spawn(&self, addresses: &Parked) -> io::Result<Child> {
+        let addresses = serde_json::to_string(addresses)?;
         subprocess::command(NAME, COMMAND, &self.agent_dir)?
             .arg(format!("--addresses={addresses}"))
             .stdin(Stdio::piped())

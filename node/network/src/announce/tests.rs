@@ -406,20 +406,28 @@ fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_resta
 }
 
 #[test]
-fn load_balancer_ip_stays_on_its_node_while_the_other_tasks_of_the_agent_stand_still() {
+fn load_balancer_ip_stays_on_its_node_while_the_agent_stands_still_with_its_services_locked() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     put_service(&services, "Cluster");
-    let (pool, stall) = (pool(NAMES[0], &services, "/nonexistent".as_ref()), CancellationToken::new());
+    let (own_services, stall) = (Arc::new(ServiceCache::empty()), CancellationToken::new());
+    put_service(&own_services, "Cluster");
+    let node = watch::Sender::new(LocalNode::default());
+    let pool = Pool { node: node.subscribe(), ..pool(NAMES[0], &own_services, "/nonexistent".as_ref()) };
     let (_running, test_ended) = std::sync::mpsc::channel::<()>();
-    let stalling = stall.clone().cancelled_owned().map(move |()| test_ended.recv());
+    let stalling = stall.clone().cancelled_owned().map(move |()| {
+        own_services.change(|_| {
+            node.send_replace(LocalNode::default());
+            let _ = test_ended.recv();
+        });
+    });
     spawn_on(&nodes[0], async move {
         let never = CancellationToken::new();
         tokio::select! {
             ended = run(pool, &never) => ended.unwrap(),
-            _ = stalling => {}
+            () = stalling => {}
         }
     });
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
