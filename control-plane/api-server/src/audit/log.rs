@@ -230,13 +230,14 @@ impl LogFile {
                 self.file.metadata()?.len()
             }
         };
-        let was_at_line_start = std::mem::take(&mut self.is_at_line_start);
+        let is_torn = !std::mem::take(&mut self.is_at_line_start) && ends_within_a_line(&self.config.path, size);
+        let ended = if is_torn { self.file.write_all(b"\n") } else { Ok(()) };
         let limit = self.config.max_size_megabytes.saturating_mul(MEGABYTE);
         if limit > 0 && size > 0 && size + lines.len() as u64 > limit {
-            // It comes before any write, because it may free the space that a write needs.
+            // It goes ahead even if the line could not be ended, because it may free space.
             self.rotate()?;
-        } else if !was_at_line_start && ends_within_a_line(&self.config.path, size) {
-            self.file.write_all(b"\n")?;
+        } else {
+            ended?;
         }
         self.file.write_all(lines)?;
         self.is_at_line_start = true;
@@ -386,6 +387,16 @@ mod tests {
         log.file = writable;
         log.write(b"three\n").expect("written");
         assert_eq!(fs::read_to_string(&path).expect("there"), "one\ntw\nthree\n");
+    }
+
+    #[test]
+    fn rotated_audit_log_ends_with_a_line_feed_after_a_torn_write() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        fs::write(&path, vec![b'x'; MEGABYTE as usize]).expect("written");
+        let config = AuditConfig { max_size_megabytes: 1, compress: false, ..config(path.clone()) };
+        Output::open(&config).expect("opens").write(b"one\n").expect("written");
+        assert!(fs::read(&backups(&path).expect("listed")[0]).expect("there").ends_with(b"x\n"));
     }
 
     #[test]
