@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::AnnounceError;
-use super::candidates::{Candidates, Fitness};
+use super::candidates::{Candidates, Fitness, WITHOUT_MASTERS};
 use super::election::Election;
 use super::identity::id_of;
 use super::links::{self, Link, Links};
@@ -25,6 +25,11 @@ use crate::agent::NodeAgent;
 use crate::checkpoint::Checkpoint;
 use crate::routes::Balancing;
 
+/// How often the agent must send [`Desired`] again while it has addresses.
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The age of [`Desired`] at which the agent counts as hung. Its rules then follow no endpoints, as on a node without masters, so the node
+/// gets the same penalty.
+const REFRESH_TIMEOUT: Duration = REFRESH_INTERVAL.saturating_mul(2);
 /// How long a host counts as an election peer after its last advertisement. A peer's ARP and NDP packets are not treated as an address
 /// conflict, because the election decides which peer holds the address.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,8 +100,13 @@ async fn serve(
     announcer: &mut Option<Announcer>,
     mut resumed: Parked,
 ) -> Result<(), AnnounceError> {
+    let mut is_hung = false;
     loop {
-        let Desired { cluster, addresses, candidates } = desired.borrow_and_update().clone();
+        let Desired { cluster, addresses, mut candidates } = desired.borrow_and_update().clone();
+        if is_hung {
+            candidates.values_mut().for_each(|(_, fitness)| fitness.penalty |= WITHOUT_MASTERS);
+        }
+        let (expects_refresh, deadline) = (!is_hung && !addresses.is_empty(), Instant::now() + REFRESH_TIMEOUT);
         if announcer.is_none() && !addresses.is_empty() {
             *announcer = Some(Announcer::open(node.clone(), cluster)?);
         }
@@ -112,7 +122,7 @@ async fn serve(
         if announcer.take_if(|announcer| announcer.addresses.is_empty()).is_some() {
             node.balancing.send_modify(|own| own.unusable.clear());
         }
-        loop {
+        is_hung = loop {
             let event = async {
                 match announcer.as_mut() {
                     Some(announcer) => announcer.serve_until_links_change().await,
@@ -120,13 +130,14 @@ async fn serve(
                 }
             };
             tokio::select! {
-                Ok(()) = desired.changed() => break,
+                Ok(()) = desired.changed() => break false,
+                () = sleep_until(deadline), if expects_refresh => break true,
                 served = event => served?,
             }
             if let Some(announcer) = announcer {
                 announcer.place(&Parked::new())?;
             }
-        }
+        };
     }
 }
 

@@ -9,10 +9,11 @@ use std::future::pending;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::AnnounceError;
-use super::announcer::{self, Desired, Node};
+use super::announcer::{self, Desired, Node, REFRESH_INTERVAL};
 use super::candidates::{OwnState, candidates, pool_addresses};
 use super::identity::id_of;
 use super::parked::Parked;
@@ -77,16 +78,18 @@ pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), 
 }
 
 impl Pool {
-    /// Keeps `desired` up to date.
+    /// Keeps `desired` up to date. While it has addresses, it is also sent unchanged, which shows that the agent does not hang.
     async fn publish(&mut self, desired: watch::Sender<Desired>) -> Infallible {
         let mut progress = self.services.progress();
         loop {
             let problems = self.health.problems();
             let next = self.desired(&problems);
-            if *desired.borrow() != next {
+            let has_addresses = !next.addresses.is_empty();
+            if has_addresses || *desired.borrow() != next {
                 desired.send_replace(next);
             }
             tokio::select! {
+                () = sleep(REFRESH_INTERVAL), if has_addresses => {}
                 Ok(()) = progress.changed() => {}
                 Ok(()) = self.cluster_uid.changed() => {}
                 Ok(()) = self.node.changed() => {}

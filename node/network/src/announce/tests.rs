@@ -63,13 +63,17 @@ fn lan() -> (Namespace, [Namespace; 2]) {
     (client, nodes)
 }
 
-fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+fn eventually<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
+    within(Duration::from_secs(20), what, found)
+}
+
+fn within<T>(timeout: Duration, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = found() {
             return found;
         }
-        assert!(start.elapsed() < Duration::from_secs(20), "{what}");
+        assert!(start.elapsed() < timeout, "{what}");
         #[allow(clippy::disallowed_methods, reason = "the pause between two polls")]
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -406,7 +410,7 @@ fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_resta
 }
 
 #[test]
-fn load_balancer_ip_stays_on_its_node_while_the_agent_stands_still_with_its_services_locked() {
+fn load_balancer_ip_stays_through_a_short_stall_of_the_agent_and_moves_if_it_hangs() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
@@ -435,6 +439,8 @@ fn load_balancer_ip_stays_on_its_node_while_the_agent_stands_still_with_its_serv
 
     stall.cancel();
     stays_at_first_node(&client, 10, ADVERTISEMENTS);
+    let has_moved = || ADDRESSES.iter().all(|address| cached(&client, address) == Some(1));
+    within(Duration::from_secs(60), "the addresses move after 30 s", || has_moved().then_some(()));
 }
 
 #[test]
