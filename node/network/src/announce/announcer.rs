@@ -5,16 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::AnnounceError;
-use super::candidates::{Candidates, Fitness, WITHOUT_MASTERS};
+use super::candidates::{Candidates, Fitness};
 use super::election::Election;
 use super::identity::id_of;
 use super::links::{self, Link, Links};
@@ -27,9 +28,9 @@ use crate::routes::Balancing;
 
 /// How often the agent must send [`Desired`] again while it has addresses.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// The age of [`Desired`] at which the agent counts as hung. Its rules then follow no endpoints, as on a node without masters, so the node
-/// gets the same penalty.
-const REFRESH_TIMEOUT: Duration = REFRESH_INTERVAL.saturating_mul(2);
+/// The number of intervals without [`Desired`] after which the agent counts as hung. Its rules then follow no endpoints, so the node leaves
+/// the elections.
+const MAX_MISSED_REFRESHES: u32 = 3;
 /// How long a host counts as an election peer after its last advertisement. A peer's ARP and NDP packets are not treated as an address
 /// conflict, because the election decides which peer holds the address.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,9 +105,9 @@ async fn serve(
     loop {
         let Desired { cluster, addresses, mut candidates } = desired.borrow_and_update().clone();
         if is_hung {
-            candidates.values_mut().for_each(|(_, fitness)| fitness.penalty |= WITHOUT_MASTERS);
+            candidates.clear();
         }
-        let (expects_refresh, deadline) = (!is_hung && !addresses.is_empty(), Instant::now() + REFRESH_TIMEOUT);
+        let (expects_refresh, mut timeout) = (!candidates.is_empty(), pin!(refresh_timeout()));
         if announcer.is_none() && !addresses.is_empty() {
             *announcer = Some(Announcer::open(node.clone(), cluster)?);
         }
@@ -131,13 +132,20 @@ async fn serve(
             };
             tokio::select! {
                 Ok(()) = desired.changed() => break false,
-                () = sleep_until(deadline), if expects_refresh => break true,
+                () = &mut timeout, if expects_refresh => break true,
                 served = event => served?,
             }
             if let Some(announcer) = announcer {
                 announcer.place(&Parked::new())?;
             }
         };
+    }
+}
+
+/// Waits until a refresh is overdue. It counts intervals, so that a pause of the whole process counts as only one.
+async fn refresh_timeout() {
+    for _ in 0..MAX_MISSED_REFRESHES {
+        sleep(REFRESH_INTERVAL).await;
     }
 }
 

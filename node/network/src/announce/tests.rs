@@ -440,7 +440,7 @@ fn load_balancer_ip_stays_through_a_short_stall_of_the_agent_and_moves_if_it_han
     stall.cancel();
     stays_at_first_node(&client, 10, ADVERTISEMENTS);
     let has_moved = || ADDRESSES.iter().all(|address| cached(&client, address) == Some(1));
-    within(Duration::from_secs(60), "the addresses move after 30 s", || has_moved().then_some(()));
+    within(Duration::from_secs(35), "the addresses move after 15 s", || has_moved().then_some(()));
 }
 
 #[test]
