@@ -236,6 +236,9 @@ pub enum Command {
         /// Data directory of the agent that runs this process.
         #[arg(long)]
         agent_dir: PathBuf,
+        /// Name of that agent's node.
+        #[arg(long, default_value = "")]
+        node_name: String,
         /// The addresses that the agent holds, each with its interface, in JSON.
         #[arg(long)]
         addresses: String,

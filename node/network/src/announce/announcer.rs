@@ -105,6 +105,7 @@ async fn serve(
     loop {
         let Desired { cluster, addresses, mut candidates } = desired.borrow_and_update().clone();
         if is_hung {
+            tracing::warn!("the agent hangs, so this node gives up its load balancer addresses until it runs again");
             candidates.clear();
         }
         let (expects_refresh, mut timeout) = (!candidates.is_empty(), pin!(refresh_timeout()));

@@ -5,10 +5,12 @@
 //! Service traffic, and reject all other ports. If the agent does not come back, the address expires.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 
 use rtnetlink::{AddressAddRequest, Handle};
+use tokio::task::spawn_blocking;
 
 use super::expiring::expiring_address;
 use crate::checkpoint::Checkpoint;
@@ -38,24 +40,28 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
     if addresses.is_empty() {
         return;
     }
-    let parking = async {
-        let netlink = connect().map_err(std::io::Error::other)?;
-        for address in addresses {
-            let added = request(&netlink, *address).replace().execute().await;
-            added.map_err(std::io::Error::other)?;
-        }
-        // The disk may be slow or full, so it comes last. Without the file, the addresses stay until they expire.
-        let (file, saved) = (checkpoint.clone(), addresses.clone());
-        if let Err(error) = tokio::task::spawn_blocking(move || file.save(&saved)).await? {
-            tracing::warn!(%error, "failed to record the parked addresses");
-        }
-        Ok::<_, std::io::Error>(())
-    };
-    match parking.await {
+    match assign(addresses).await {
         Ok(()) => tracing::info!(?addresses, "left the load balancer addresses to the kernel for {LIFETIME_SECONDS} s"),
-        Err(error) => {
-            tracing::warn!(%error, "failed to keep the load balancer addresses through a restart")
-        }
+        Err(error) => tracing::warn!(%error, "failed to keep the load balancer addresses through a restart"),
+    }
+    // The disk may be slow or full, so it comes last.
+    record(addresses, checkpoint).await;
+}
+
+/// Assigns the addresses to their interfaces, and stops at the first that fails.
+pub(super) async fn assign(addresses: &Parked) -> io::Result<()> {
+    let netlink = connect().map_err(io::Error::other)?;
+    for address in addresses {
+        request(&netlink, *address).replace().execute().await.map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Lists the addresses in `checkpoint`, for the next agent. Without that file, they stay on their interfaces until they expire.
+pub(super) async fn record(addresses: &Parked, checkpoint: &Checkpoint) {
+    let (file, saved) = (checkpoint.clone(), addresses.clone());
+    if let Err(error) = spawn_blocking(move || file.save(&saved)).await.unwrap_or_else(|error| Err(error.into())) {
+        tracing::warn!(%error, "failed to record the parked addresses");
     }
 }
 

@@ -1,29 +1,34 @@
 //! A standby process that runs beside an agent which holds addresses of the load balancer pool. If the agent exits without parking these
 //! addresses, the standby process parks them: it assigns them to their interfaces, so that the kernel responds for them.
 //!
-//! The process detects the agent's exit through its standard input. It then listens for other nodes' advertisements and gives up any
-//! address that another node has taken, for example during a partition of the link, so that no address has two holders. It exits when the
-//! parked addresses expire, or when the next agent or `xebec halt` kills it.
+//! The process detects the agent's exit through its standard input. It listens for other nodes' advertisements from its start, so that no
+//! address gets two holders. It does not park an address that has moved while the agent hung, and it gives up one that another node takes
+//! later, for example during a partition of the link. It exits when the parked addresses expire, or when the next agent or `xebec halt`
+//! kills it.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::future::join;
 use node_io::subprocess;
 use tokio::process::Child;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::AnnounceError;
-use super::packets;
-use super::parked::{LIFETIME_SECONDS, Parked, park, parked_checkpoint, unpark};
+use super::identity::id_of;
+use super::parked::{LIFETIME_SECONDS, Parked, assign, parked_checkpoint, record, unpark};
 use super::socket::PacketSocket;
+use super::{AnnounceError, election, packets};
 
-/// The subcommand with which the agent starts its own binary as the standby process, with `--agent-dir` and `--addresses`. A binary that
-/// runs an agent must dispatch it to [`stand_by`].
+/// The subcommand with which the agent starts its own binary as the standby process, with `--agent-dir`, `--node-name` and `--addresses`.
+/// A binary that runs an agent must dispatch it to [`stand_by`].
 pub const COMMAND: &str = "pool-standby";
 /// The first word of the standby process's command line.
 const NAME: &str = "xebec-pool";
@@ -34,14 +39,15 @@ const RESTART_DELAY: Duration = Duration::from_millis(300);
 /// is dropped, that process acts as if the agent had exited.
 pub(crate) struct Standby {
     agent_dir: PathBuf,
+    node_name: String,
 }
 
 impl Standby {
     /// Creates the agent's handle to the standby process, which keeps the node's load balancer addresses reachable if the agent exits. It
     /// first kills the standby process of a previous agent.
-    pub(crate) async fn new(agent_dir: &Path) -> Standby {
+    pub(crate) async fn new(agent_dir: &Path, node_name: &str) -> Standby {
         end(agent_dir).await;
-        Standby { agent_dir: agent_dir.to_owned() }
+        Standby { agent_dir: agent_dir.to_owned(), node_name: node_name.to_owned() }
     }
 
     /// Keeps a standby process running for the addresses in `held`. A new one is started if they change, or if the old one has exited.
@@ -75,6 +81,7 @@ impl Standby {
     fn spawn(&self, addresses: &Parked) -> io::Result<Child> {
         let addresses = serde_json::to_string(addresses)?;
         subprocess::command(NAME, COMMAND, &self.agent_dir)?
+            .arg(format!("--node-name={}", self.node_name))
             .arg(format!("--addresses={addresses}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -95,28 +102,64 @@ pub(crate) async fn end(agent_dir: &Path) {
 /// # Errors
 ///
 /// Fails if the addresses are malformed, or the kernel refuses a socket. The addresses then move to other nodes.
-pub fn stand_by(agent_dir: &Path, addresses: &str) -> Result<(), AnnounceError> {
+pub fn stand_by(agent_dir: &Path, node_name: &str, addresses: &str) -> Result<(), AnnounceError> {
     let addresses: Parked = serde_json::from_str(addresses).map_err(io::Error::from)?;
-    io::stdin().read_to_end(&mut Vec::new())?;
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().build()?.block_on(async {
-        let advertisements = PacketSocket::open(packets::ELECTION)?;
-        park(&addresses, &parked_checkpoint(agent_dir)).await;
-        let lifetime = Duration::from_secs(LIFETIME_SECONDS.into());
-        let listening = timeout(lifetime, yield_to_other_nodes(addresses, &advertisements));
-        Ok(listening.await.unwrap_or(Ok(()))?)
-    })
+    let agent_exited = async { spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new())).await?.map(drop) };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(park_after(agent_exited, agent_dir, node_name, addresses))?)
 }
 
-async fn yield_to_other_nodes(mut parked: Parked, advertisements: &PacketSocket) -> io::Result<()> {
-    while !parked.is_empty() {
-        let packet = advertisements.receive().await?;
-        let claims = packets::parse_advertisement(&packet.payload).map(|(_, claims)| claims).unwrap_or_default();
-        for claim in claims.iter().filter(|claim| claim.penalty.is_some()) {
-            if let Some(address) = parked.take(&(packet.link, claim.address)) {
-                unpark(address).await;
+/// Parks those of `addresses` that no other node holds when the agent exits, and then gives up each that another node takes.
+pub(super) async fn park_after(
+    agent_exited: impl Future<Output = io::Result<()>>,
+    agent_dir: &Path,
+    node_name: &str,
+    mut addresses: Parked,
+) -> io::Result<()> {
+    let others = OtherNodes { advertisements: PacketSocket::open(packets::ELECTION)?, own: id_of(node_name) };
+    let (mut agent_exited, mut last_claimed) = (pin!(agent_exited), BTreeMap::new());
+    loop {
+        tokio::select! {
+            exited = &mut agent_exited => break exited?,
+            Ok(claimed) = others.claims(&addresses) => {
+                last_claimed.extend(claimed.into_iter().map(|address| (address, Instant::now())));
             }
         }
     }
-    Ok(())
+    addresses.retain(|address| last_claimed.get(address).is_none_or(|heard| heard.elapsed() >= election::TIMEOUT));
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let (assigned, checkpoint) = (assign(&addresses).await, parked_checkpoint(agent_dir));
+    let listening = timeout(Duration::from_secs(LIFETIME_SECONDS.into()), others.yield_to(addresses.clone()));
+    let (listened, ()) = join(listening, record(&addresses, &checkpoint)).await;
+    assigned.and(listened.unwrap_or(Ok(())))
+}
+
+/// The advertisements of the other nodes.
+struct OtherNodes {
+    advertisements: PacketSocket,
+    /// This node's id. A switch in hairpin mode sends a node its own broadcasts.
+    own: u64,
+}
+
+impl OtherNodes {
+    /// Waits for the next advertisement, and returns those of `addresses` that another node claims in it. It is cancel-safe.
+    async fn claims(&self, addresses: &Parked) -> io::Result<Parked> {
+        let packet = self.advertisements.receive().await?;
+        let advertisement = packets::parse_advertisement(&packet.payload).filter(|(sender, _)| sender.node != self.own);
+        let held = advertisement.into_iter().flat_map(|(_, claims)| claims).filter(|claim| claim.penalty.is_some());
+        Ok(held.map(|claim| (packet.link, claim.address)).filter(|address| addresses.contains(address)).collect())
+    }
+
+    /// Removes each of the `parked` addresses from its interface when another node claims it.
+    async fn yield_to(&self, mut parked: Parked) -> io::Result<()> {
+        while !parked.is_empty() {
+            for address in self.claims(&parked).await? {
+                parked.remove(&address);
+                unpark(address).await;
+            }
+        }
+        Ok(())
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests of address announcements with real packets between network namespaces. The client's kernel verifies the packets.
 
+mod standby;
 mod virtual_ip;
 
 use std::io::ErrorKind;
@@ -353,6 +354,11 @@ const PROBES: &str = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff
 /// Matches the first node's advertisements.
 const ADVERTISEMENTS: &str = "iifname node0 ether type 0x88b5";
 
+/// Returns the number of frames that the only counter in a table of the bridge has counted.
+fn counted(client: &Namespace, table: &str) -> usize {
+    client.sh(&format!("nft list table bridge {table} | grep -o 'packets [0-9]*' | cut -c9-")).trim().parse().unwrap()
+}
+
 /// Waits until `count` frames have matched the nftables expression `frames`. Throughout that time, it asserts that both test addresses
 /// still resolve to the first node.
 fn stays_at_first_node(client: &Namespace, count: usize, frames: &str) {
@@ -361,8 +367,7 @@ fn stays_at_first_node(client: &Namespace, count: usize, frames: &str) {
     ));
     eventually(frames, || {
         assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [0, 0]);
-        let counted = client.sh("nft list table bridge seen | grep -o 'packets [0-9]*' | cut -c9-");
-        (counted.trim().parse::<usize>().unwrap() >= count).then_some(())
+        (counted(client, "seen") >= count).then_some(())
     });
     client.sh("nft delete table bridge seen");
 }
@@ -374,10 +379,7 @@ fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache
     client.sh(
         "nft 'table bridge heard { chain c { type filter hook forward priority 0; ether type 0x88b5 counter; }; }'",
     );
-    eventually("it hears the holder", || {
-        let counted = client.sh("nft list table bridge heard | grep -o 'packets [0-9]*' | cut -c9-");
-        (counted.trim().parse::<usize>().unwrap() >= 2).then_some(())
-    });
+    eventually("it hears the holder", || (counted(client, "heard") >= 2).then_some(()));
     running
 }
 

@@ -13,7 +13,7 @@ impl Shared {
     pub(super) async fn announce(self: Arc<Self>) -> TaskResult {
         let network = &self.network;
         let saved = self.saved_services.load::<Saved>();
-        let standby = Standby::new(&network.config.agent_dir).await;
+        let standby = Standby::new(&network.config.agent_dir, &network.config.node_name).await;
         let saved_uid = Checkpoint::new(&network.config.agent_dir, "cluster-uid.json");
         let (known_uid, cluster_uid) = watch::channel(saved_uid.load::<String>());
         let learning = async {
