@@ -43,8 +43,12 @@ fn row(flag: &Arg) -> String {
         Some([name, ..]) => name.to_string(),
         _ => flag.get_id().as_str().to_uppercase(),
     };
-    let long = flag.get_long().map(|long| format!("--{long} "));
-    let usage = cell(&format!("`{}`", (long.unwrap_or_default() + &value).trim()));
+    let usage = match flag.get_long() {
+        Some(long) if flag.is_require_equals_set() => format!("--{long}[={value}]"),
+        Some(long) => format!("--{long} {value}"),
+        None => value,
+    };
+    let usage = cell(&format!("`{}`", usage.trim()));
     let help = flag.get_long_help().or(flag.get_help());
     let mut help = cell(&help.map(ToString::to_string).unwrap_or_default());
     if let Some(variable) = flag.get_env() {
