@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
+all=(slow long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations,operator})
@@ -23,6 +23,7 @@ compare_with_kubelet() {
 
 run_part() {
     case $1 in
+    slow) scripts/test.sh --run-ignored=only ;;
     simulation) SIM_MINUTES=${SIM_MINUTES:-60} scripts/test.sh --profile simulation --no-capture ;;
     containerd)
         local version programs status=0

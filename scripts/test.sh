@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds and runs the tests of one of nextest's profiles (.config/nextest.toml), and summarizes their times and outcomes.
-# Arguments go to nextest. Whole-system tests need root.
+# Arguments go to nextest. Without any, the tests marked as slow are left out. Whole-system tests need root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
@@ -25,6 +25,7 @@ reports=$(new_reports_directory)
 run_tests() { # run_tests REPORT ARGUMENT...
     run_nextest "$reports/$1.xml" --no-fail-fast --no-tests=pass "${@:2}" || status=$?
 }
+[[ $# = 0 || $* = *--run-ignored* ]] || set -- --run-ignored=all "$@"
 # The same targets as above: nothing is compiled again.
 run_tests tests "${TEST_TARGETS[@]}" "$@"
 run_tests simulation "${SIMULATION_TARGETS[@]}" "$@"

@@ -92,6 +92,7 @@ jobs:
           - soak
           - load
           - cargo-install
+          - slow
           - long-forms
           - master-files
           - vm

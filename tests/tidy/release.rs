@@ -13,7 +13,7 @@ const SETUP: &str = r#"
     echo /dist >.gitignore
     printf '#!/bin/sh\necho the gate ran >&2\n' >.ci/run
     mkdir -p xebec/bin && printf '#!/bin/sh\necho xebec 9.0.0\n' >xebec/bin/xebec && chmod +x .ci/run xebec/bin/xebec
-    printf 'kubectl check-costs:\npackage:\n\tmkdir -p dist; tar -czf dist/xebec-9.0.0-$$(uname -m).tar.gz xebec; $(DURING_BUILD)\n' >Makefile
+    printf 'kubectl check-costs test-long:\npackage:\n\tmkdir -p dist; tar -czf dist/xebec-9.0.0-$$(uname -m).tar.gz xebec; $(DURING_BUILD)\n' >Makefile
     echo 'install_packages() { :; }' >>scripts/tools.sh
     git init --quiet && git config user.name test && git config user.email test@example.com
     git add . && git commit --quiet --message release && git tag v9.0.0

@@ -73,6 +73,7 @@ fn fleet_benchmark_creates_rolls_out_and_removes_a_small_workload_on_three_maste
 /// The tests below show that the checkers find nothing in a store without a bug. `scripts/build-planted-bugs.sh` builds the store with the
 /// planted bugs.
 #[test]
+#[ignore = "slow"]
 fn the_chaos_checkers_detect_every_deliberately_injected_store_bug() -> Result<()> {
     let store = format!("--program={}", built("planted-bugs")?.display());
     let printed = run_chaos("planted", &[&store, "--only-bugs"])?;
@@ -113,6 +114,7 @@ fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn store_loses_no_acknowledged_write_when_one_of_its_files_is_lost_or_damaged() -> Result<()> {
     let printed = run_chaos("file-sweep", &["--megabytes=2", "--faults=8"])?;
     contains(&printed, "8 of 8 faults on one of 1")?;
@@ -120,6 +122,7 @@ fn store_loses_no_acknowledged_write_when_one_of_its_files_is_lost_or_damaged() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn operational_procedures_in_the_manual_change_only_what_the_manual_says_they_change() -> Result<()> {
     let procedures = "--procedures=snapshot,replace-master,test-backup,restore";
     let flags = ["--level=operations", "--nodes=1", "--seed=1", procedures];
@@ -134,11 +137,13 @@ fn operator(seed: &str, steps: &str, successes: &[&str]) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn operator_undoes_a_deletion_applies_an_edit_and_rolls_back_a_build_that_does_not_start() -> Result<()> {
     operator("184", "11", &["Mistake(Rescue)", "Undo { partial: false }", "Install(Config)", "RollBack"])
 }
 
 #[test]
+#[ignore = "slow"]
 fn operator_purges_a_master_and_restores_a_damaged_one_without_its_revoked_credentials() -> Result<()> {
     operator("103", "13", &["Purge", "Revoke(Certificate)", "Revoke(JoinToken)", "Restore { of: 0 }"])
 }

@@ -48,11 +48,13 @@ fn controllers_and_scheduler_reach_the_same_states_as_upstream() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn controllers_reach_the_same_states_as_upstream_after_a_leader_change() -> Result<()> {
     compare_control_plane("controllers", &["--gate=3"])
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_peers_are_accepted_or_rejected_as_by_the_tls_library_of_the_go_language() -> Result<()> {
     compare("tls")
 }

@@ -37,6 +37,7 @@ fn until<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn prometheus_sees_every_component_and_the_loss_of_masters() -> Result<()> {
     let Some(program) = installed() else {
         return Ok(());

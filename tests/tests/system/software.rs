@@ -36,6 +36,7 @@ fn master(host: Host, name: &str, join: &[String]) -> Result<Machine> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn third_party_software_in_pods_keeps_working_when_the_leading_master_is_killed() -> Result<()> {
     if from_conda().is_none() {
         tests::skip::because("helm, Prometheus and PostgreSQL are not installed");

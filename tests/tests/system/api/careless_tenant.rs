@@ -9,6 +9,7 @@ use tests::{binary, example_images, python};
 const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|Service .) largest";
 
 #[test]
+#[ignore = "slow"]
 fn extreme_objects_of_one_tenant_do_not_disturb_another_tenant() -> Result<()> {
     let mut python = python("tests/tenants/run.py", None)?;
     python.args([binary()?, example_images()?]);

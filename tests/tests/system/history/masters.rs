@@ -23,6 +23,7 @@ fn journal(kubectl: &Kubectl) -> Result<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn journal_and_undo_outlast_a_killed_leader_and_a_restore_to_a_moment() -> Result<()> {
     let network = Network::new()?;
     let folder = tempfile::tempdir()?;

@@ -16,6 +16,7 @@ const CONTAINERS: &str =
     "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 
 #[test]
+#[ignore = "slow"]
 fn nodes_switch_to_the_new_ca_during_a_ca_rotation() -> Result<()> {
     let network = Network::new()?;
     let first = network.host(10)?;

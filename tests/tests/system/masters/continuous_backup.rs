@@ -89,6 +89,7 @@ fn write(kubectl: &Kubectl, namespace: &str, step: usize) -> Result<()> {
 
 /// Checks that a restore to a random time has the objects of that time. `BACKUP_SEED` selects another random order.
 #[test]
+#[ignore = "slow"]
 fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     let mut random = StdRng::seed_from_u64(std::env::var("BACKUP_SEED").map_or(Ok(1), |seed| seed.parse())?);
     let (network, folder) = (Network::new()?, tempfile::tempdir()?);

@@ -45,6 +45,7 @@ fn has_version(masters: &[&Kubectl], minor: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running() -> Result<()> {
     let network = Network::new()?;
     let (first, kubectl) = master(&network, 1, &["--kubernetes-version=1.36".into()])?;

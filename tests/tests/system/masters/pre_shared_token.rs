@@ -70,6 +70,7 @@ fn a_check_creates_no_token(network: &Network, first: &mut Machine, join: &str, 
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;

@@ -17,6 +17,7 @@ fn start(host: Host, name: &str, join: &[String]) -> Result<Machine> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn masters_that_run_pods_survive_the_loss_of_any_one() -> Result<()> {
     let network = Network::new()?;
     let mut first = start(network.host(10)?, NAMES[0], &[])?;

@@ -61,6 +61,7 @@ fn connect(address: Ipv4Addr, port: u16) -> std::io::Result<TcpStream> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kubectl_keeps_working_through_the_masters_virtual_ip() -> Result<()> {
     let (network, directory) = (Network::new()?, tempfile::tempdir()?);
     let kubeconfig = directory.path().join("kubeconfig");

@@ -32,6 +32,7 @@ fn a_pod_reaches_the_api_and_the_agent(kubectl: &Kubectl, master: &Machine) -> R
 }
 
 #[test]
+#[ignore = "slow"]
 fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is_blocked() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
@@ -76,6 +77,7 @@ const FIREWALLD: &str = r#"root=$1
 const BUS: &str = "DBUS_SYSTEM_BUS_ADDRESS=unix:abstract=firewalld";
 
 #[test]
+#[ignore = "slow"]
 fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_check_give() -> Result<()> {
     let root = cache().context("no cache directory")?.join("firewalld");
     ensure!(root.exists(), "firewalld is missing: run scripts/setup-tests.sh");

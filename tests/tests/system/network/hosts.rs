@@ -145,6 +145,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_upload_reaches_a_pod_on_another_node_on_every_kind_of_network() -> Result<()> {
     let site = Site::start()?;
     for (name, switch, hosts) in WORKING {
@@ -155,6 +156,7 @@ fn large_upload_reaches_a_pod_on_another_node_on_every_kind_of_network() -> Resu
 }
 
 #[test]
+#[ignore = "slow"]
 fn health_check_reports_the_cause_when_the_pod_network_is_broken() -> Result<()> {
     let mut site = Site::start()?;
     contains(&site.preflight()?, "ok       network")?;

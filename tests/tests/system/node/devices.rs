@@ -200,6 +200,7 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dra_driver_prepares_a_claim_for_as_long_as_a_pod_uses_it() -> Result<()> {
     let cluster = Cluster::with_node_and_programs(&[containerd_1_7()?], &[])?;
     let mut node = Node::new(cluster, "w0\nw1")?;

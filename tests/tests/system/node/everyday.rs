@@ -28,6 +28,7 @@ fn example() -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everyday_commands_work_with_every_kubectl_version() -> Result<()> {
     let cluster = Cluster::with_node()?;
     // The short form takes only the newest.

@@ -58,6 +58,7 @@ fn node_follows(kubectl: &Kubectl, value: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hundreds_of_watched_objects_delay_neither_pods_nor_heartbeats() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;

@@ -126,6 +126,7 @@ fn pods_run_without_a_master_through_a_restart_and_a_reboot() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_with_offline_start_runs_its_pods_after_a_reboot_even_without_a_quorum() -> Result<()> {
     let (network, keys) = (Network::new()?, tempfile::tempdir()?);
     let (first, second) = (network.host(10)?, network.host(11)?);

@@ -10,6 +10,7 @@ use super::state::State;
 use super::{TIMEOUT, full_node};
 
 #[test]
+#[ignore = "slow"]
 fn pods_on_a_full_node_are_not_disrupted_by_a_xebec_restart_or_crash() -> Result<()> {
     run(full_node::DEFAULT_PODS)
 }

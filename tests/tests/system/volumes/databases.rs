@@ -35,6 +35,7 @@ const FAULTS: [(&str, Fault); 5] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn postgres_servers_keep_their_rows_through_container_master_and_node_faults() -> Result<()> {
     let Some(programs) = from_conda() else {
         tests::skip::because("PostgreSQL is not installed");

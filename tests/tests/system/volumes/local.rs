@@ -125,6 +125,7 @@ fn raw(kubectl: &Kubectl) -> Result<()> {
 
 /// Checks that databases in pods keep every write that they have acknowledged while agents, whole nodes and leading masters are killed.
 #[test]
+#[ignore = "slow"]
 fn databases_outlive_faults() -> Result<()> {
     let program = binary()?.with_file_name("chaos");
     let directory = tempfile::tempdir()?;

@@ -26,6 +26,7 @@ fn prints(kubectl: &Kubectl, command: &str, expect: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> Result<()> {
     let Some(programs) = from_conda() else {
         tests::skip::because("PostgreSQL and helm are not installed");
@@ -135,6 +136,7 @@ fn create_claims_and_their_user(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Result<()> {
     const EXEC: &str = "-n shop exec deployment/user --";
     const SIZE: &str = "get pv -o jsonpath={.items[?(@.spec.claimRef.name==\"grown\")].spec.capacity.storage}";

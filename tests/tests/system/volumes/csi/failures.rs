@@ -27,6 +27,7 @@ const EXPANSION_CALLS: [&str; 2] = ["ControllerExpandVolume", "NodeExpandVolume"
 const EXPANSION_FAULTS: [&str; 2] = ["fail-late", "crash"];
 
 #[test]
+#[ignore = "slow"]
 fn volume_survives_a_failure_of_every_csi_call() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;

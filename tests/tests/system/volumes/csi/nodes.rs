@@ -7,6 +7,7 @@ use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, pod, run_pods, say};
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_follows_its_pod_from_node_to_node() -> Result<()> {
     let network = Network::new()?;
     let first = network.host(10)?;
