@@ -21,7 +21,7 @@ use super::packets::{self, Claim, Mac, Packet, Sender, as_ipv6};
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
 /// The time without an advertisement after which the node that holds an address counts as gone. It corresponds to three missed
 /// advertisements.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the node with the lowest election priority waits before it takes a load balancer address that has no holder. Nodes with a
 /// higher priority wait less.
 const MAX_DELAY: Duration = Duration::from_millis(300);

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::identity::id_of;
 use super::parked::{LIFETIME_SECONDS, Parked, assign, parked_checkpoint, record, unpark};
 use super::socket::PacketSocket;
-use super::{AnnounceError, election, packets};
+use super::{AnnounceError, packets};
 
 /// The subcommand with which the agent starts its own binary as the standby process, with `--agent-dir`, `--node-name` and `--addresses`.
 /// A binary that runs an agent must dispatch it to [`stand_by`].
@@ -126,12 +126,14 @@ pub(super) async fn park_after(
             }
         }
     }
-    addresses.retain(|address| last_claimed.get(address).is_none_or(|heard| heard.elapsed() >= election::TIMEOUT));
+    // The other node may have parked the address itself, and then sends no advertisements.
+    let lifetime = Duration::from_secs(LIFETIME_SECONDS.into());
+    addresses.retain(|address| last_claimed.get(address).is_none_or(|heard| heard.elapsed() >= lifetime));
     if addresses.is_empty() {
         return Ok(());
     }
     let (assigned, checkpoint) = (assign(&addresses).await, parked_checkpoint(agent_dir));
-    let listening = timeout(Duration::from_secs(LIFETIME_SECONDS.into()), others.yield_to(addresses.clone()));
+    let listening = timeout(lifetime, others.yield_to(addresses.clone()));
     let (listened, ()) = join(listening, record(&addresses, &checkpoint)).await;
     assigned.and(listened.unwrap_or(Ok(())))
 }

@@ -44,9 +44,12 @@ fn standby_does_not_park_addresses_that_moved_while_the_agent_hung() {
     put_service(&services, "Cluster");
     let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
     let standby = stand_by(&nodes[0], directory.path(), &agent_exited, || ());
-    let _second = announce(&nodes[1], NAMES[1], &services);
+    let second = announce(&nodes[1], NAMES[1], &services);
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [1, 1]);
     first_node_hears_advertisements(&client);
+    // The new holder restarts, and is silent for longer than the timeout of an election.
+    drop(second);
+    client.sh("sleep 2");
 
     agent_exited.cancel();
     standby.join().unwrap();
