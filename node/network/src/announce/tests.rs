@@ -354,32 +354,31 @@ const PROBES: &str = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff
 /// Matches the first node's advertisements.
 const ADVERTISEMENTS: &str = "iifname node0 ether type 0x88b5";
 
-/// Returns the number of frames that the only counter in a table of the bridge has counted.
-fn counted(client: &Namespace, table: &str) -> usize {
-    client.sh(&format!("nft list table bridge {table} | grep -o 'packets [0-9]*' | cut -c9-")).trim().parse().unwrap()
+/// Waits until `count` frames have matched the nftables expression `frames` at the bridge's `hook`, and runs `check` meanwhile.
+fn wait_for_frames(client: &Namespace, hook: &str, count: usize, frames: &str, check: impl Fn()) {
+    let chain = format!("type filter hook {hook} priority 0; {frames} counter;");
+    client.sh(&format!("nft 'table bridge seen {{ chain c {{ {chain} }}; }}'"));
+    eventually(frames, || {
+        check();
+        let counted = client.sh("nft list table bridge seen | grep -o 'packets [0-9]*' | cut -c9-");
+        (counted.trim().parse::<usize>().unwrap() >= count).then_some(())
+    });
+    client.sh("nft delete table bridge seen");
 }
 
 /// Waits until `count` frames have matched the nftables expression `frames`. Throughout that time, it asserts that both test addresses
 /// still resolve to the first node.
 fn stays_at_first_node(client: &Namespace, count: usize, frames: &str) {
-    client.sh(&format!(
-        "nft 'table bridge seen {{ chain c {{ type filter hook prerouting priority 0; {frames} counter; }}; }}'"
-    ));
-    eventually(frames, || {
+    wait_for_frames(client, "prerouting", count, frames, || {
         assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [0, 0]);
-        (counted(client, "seen") >= count).then_some(())
     });
-    client.sh("nft delete table bridge seen");
 }
 
 /// Starts the second node, and waits until it has heard the advertisements of the first.
 fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache>) -> DropGuard {
     let running = announce(node, NAMES[1], services);
     eventually("it listens", || node.sh("cat /proc/net/packet").contains("88b5").then_some(()));
-    client.sh(
-        "nft 'table bridge heard { chain c { type filter hook forward priority 0; ether type 0x88b5 counter; }; }'",
-    );
-    eventually("it hears the holder", || (counted(client, "heard") >= 2).then_some(()));
+    wait_for_frames(client, "forward", 2, "ether type 0x88b5", || ());
     running
 }
 

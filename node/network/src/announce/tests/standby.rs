@@ -30,9 +30,7 @@ fn stand_by(
 
 /// Waits until the bridge has sent the first node three more advertisements.
 fn first_node_hears_advertisements(client: &Namespace) {
-    let rule = "oifname node0 ether type 0x88b5 counter";
-    client.sh(&format!("nft 'table bridge sent {{ chain c {{ type filter hook forward priority 0; {rule}; }}; }}'"));
-    eventually("advertisements arrive", || (counted(client, "sent") >= 3).then_some(()));
+    wait_for_frames(client, "forward", 3, "oifname node0 ether type 0x88b5", || ());
 }
 
 #[test]
