@@ -114,7 +114,7 @@ pub(super) async fn park_after(
     agent_exited: impl Future<Output = io::Result<()>>,
     agent_dir: &Path,
     node_name: &str,
-    mut addresses: Parked,
+    addresses: Parked,
 ) -> io::Result<()> {
     let others = OtherNodes { advertisements: PacketSocket::open(packets::ELECTION)?, own: id_of(node_name) };
     let (mut agent_exited, mut last_claimed) = (pin!(agent_exited), BTreeMap::new());
@@ -128,11 +128,10 @@ pub(super) async fn park_after(
     }
     // The other node may have parked the address itself, and then sends no advertisements.
     let lifetime = Duration::from_secs(LIFETIME_SECONDS.into());
-    addresses.retain(|address| last_claimed.get(address).is_none_or(|heard| heard.elapsed() >= lifetime));
-    if addresses.is_empty() {
-        return Ok(());
-    }
-    let (assigned, checkpoint) = (assign(&addresses).await, parked_checkpoint(agent_dir));
+    let mut unclaimed = addresses.clone();
+    unclaimed.retain(|address| last_claimed.get(address).is_none_or(|heard| heard.elapsed() >= lifetime));
+    let (assigned, checkpoint) = (assign(&unclaimed).await, parked_checkpoint(agent_dir));
+    // After a graceful stop, the agent has parked even the claimed addresses, so all of them are watched and recorded.
     let listening = timeout(lifetime, others.yield_to(addresses.clone()));
     let (listened, ()) = join(listening, record(&addresses, &checkpoint)).await;
     assigned.and(listened.unwrap_or(Ok(())))

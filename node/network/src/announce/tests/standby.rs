@@ -4,9 +4,20 @@ use std::path::Path;
 use std::thread::JoinHandle;
 
 use super::*;
-use crate::announce::parked::Parked;
+use crate::announce::parked::{Parked, assign};
 use crate::announce::parked_checkpoint;
 use crate::announce::standby::park_after;
+
+/// Returns the test addresses, each with the node's interface.
+fn on_link(node: &Namespace) -> Parked {
+    let link: u32 = node.sh("ip -o link show eth0 | cut -d: -f1").trim().parse().unwrap();
+    ADDRESSES.map(|address| (link, address.parse().unwrap())).into()
+}
+
+/// Returns whether each test address is on an interface of the node.
+fn parked(node: &Namespace) -> [bool; 2] {
+    ADDRESSES.map(|address| node.sh("ip address").contains(address))
+}
 
 /// Runs the standby of the first node on a thread, after `disk` on the only thread that it has for files.
 fn stand_by(
@@ -15,8 +26,7 @@ fn stand_by(
     agent_exited: &CancellationToken,
     disk: impl FnOnce() + Send + 'static,
 ) -> JoinHandle<()> {
-    let link: u32 = node.sh("ip -o link show eth0 | cut -d: -f1").trim().parse().unwrap();
-    let addresses = ADDRESSES.map(|address| (link, address.parse().unwrap())).into();
+    let addresses = on_link(node);
     let (agent_dir, exited) = (agent_dir.to_owned(), agent_exited.clone().cancelled_owned().map(Ok));
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
     runtime.spawn_blocking(disk);
@@ -31,6 +41,15 @@ fn stand_by(
 /// Waits until the bridge has sent the first node three more advertisements.
 fn first_node_hears_advertisements(client: &Namespace) {
     wait_for_frames(client, "forward", 3, "oifname node0 ether type 0x88b5", || ());
+}
+
+/// Lets the second node take the addresses during a partition, and waits until the first node has given them up after its end.
+fn first_node_yields_after_a_partition(client: &Namespace, nodes: &[Namespace], services: &Arc<ServiceCache>) {
+    client.ip("link set node0 nomaster");
+    let _second = announce(&nodes[1], NAMES[1], services);
+    assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [1, 1]);
+    client.ip("link set node0 master lan");
+    eventually("the standby yields", || (parked(&nodes[0]) == [false; 2]).then_some(()));
 }
 
 #[test]
@@ -50,8 +69,36 @@ fn standby_does_not_park_addresses_that_moved_while_the_agent_hung() {
     client.sh("sleep 2");
 
     agent_exited.cancel();
+    eventually("the standby has acted", || parked_checkpoint(directory.path()).load::<Parked>());
+    assert_eq!(parked(&nodes[0]), [false; 2]);
+    let _second = announce(&nodes[1], NAMES[1], &services);
     standby.join().unwrap();
-    assert_eq!(parked_checkpoint(directory.path()).load::<Parked>(), None);
+}
+
+#[test]
+fn standby_yields_what_the_agent_parked_after_a_claim_of_another_node() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+    let standby = stand_by(&nodes[0], directory.path(), &agent_exited, || ());
+    let second = announce(&nodes[1], NAMES[1], &services);
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [1, 1]);
+    first_node_hears_advertisements(&client);
+    drop(second);
+    eventually("the second node stops", || (!nodes[1].sh("cat /proc/net/packet").contains("88b5")).then_some(()));
+
+    // The first node has kept the addresses, and its agent parks them as it stops.
+    let addresses = on_link(&nodes[0]);
+    spawn_on(&nodes[0], async move { assign(&addresses).await.unwrap() }).join().unwrap();
+    agent_exited.cancel();
+    let recorded = eventually("the standby has acted", || parked_checkpoint(directory.path()).load::<Parked>());
+    assert_eq!((recorded, parked(&nodes[0])), (on_link(&nodes[0]), [true; 2]));
+
+    first_node_yields_after_a_partition(&client, &nodes, &services);
+    standby.join().unwrap();
 }
 
 #[test]
@@ -68,17 +115,12 @@ fn standby_parks_despite_echoed_advertisements_and_yields_while_its_disk_hangs()
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
     client.ip("link set node0 type bridge_slave hairpin on");
     first_node_hears_advertisements(&client);
-    let parked = || ADDRESSES.map(|address| nodes[0].sh("ip address").contains(address));
 
     drop(agent);
     agent_exited.cancel();
-    eventually("the addresses are parked", || (parked() == [true; 2]).then_some(()));
+    eventually("the addresses are parked", || (parked(&nodes[0]) == [true; 2]).then_some(()));
 
-    client.ip("link set node0 nomaster");
-    let _second = announce(&nodes[1], NAMES[1], &services);
-    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [1, 1]);
-    client.ip("link set node0 master lan");
-    eventually("the standby yields", || (parked() == [false; 2]).then_some(()));
+    first_node_yields_after_a_partition(&client, &nodes, &services);
     drop(hung_disk);
     standby.join().unwrap();
 }
