@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use crate::root;
 
 /// Creates a tagged repository with the real scripts. Its `make package` writes an archive, and then runs `$DURING_BUILD`.
+/// Its `make test-long` fails if it is to run the part `$FAILING_PART`.
 const SETUP: &str = r#"
     mkdir scripts .ci && cp "$SOURCES"/scripts/{release,tools}.sh scripts
     echo 'version = "9.0.0"' >Cargo.toml
@@ -13,7 +14,8 @@ const SETUP: &str = r#"
     echo /dist >.gitignore
     printf '#!/bin/sh\necho the gate ran >&2\n' >.ci/run
     mkdir -p xebec/bin && printf '#!/bin/sh\necho xebec 9.0.0\n' >xebec/bin/xebec && chmod +x .ci/run xebec/bin/xebec
-    printf 'kubectl check-costs test-long:\npackage:\n\tmkdir -p dist; tar -czf dist/xebec-9.0.0-$$(uname -m).tar.gz xebec; $(DURING_BUILD)\n' >Makefile
+    printf 'kubectl check-costs:\npackage:\n\tmkdir -p dist; tar -czf dist/xebec-9.0.0-$$(uname -m).tar.gz xebec; $(DURING_BUILD)\n' >Makefile
+    printf 'test-long:\n\ttest -z "$(filter $(FAILING_PART),$(PARTS))"\n' >>Makefile
     echo 'install_packages() { :; }' >>scripts/tools.sh
     git init --quiet && git config user.name test && git config user.email test@example.com
     git add . && git commit --quiet --message release && git tag v9.0.0
@@ -77,6 +79,13 @@ fn release_checks_the_inputs_of_its_build_before_the_gate() {
     repository.fails("PGO=missing scripts/release.sh gate package", "PGO=missing: no such file");
     repository.succeeds("scripts/release.sh gate package");
     repository.fails("scripts/release.sh gate package", "files of an earlier build");
+}
+
+#[test]
+fn release_builds_no_packages_if_a_slow_test_fails() {
+    let repository = Repository::new("slow");
+    assert!(!repository.run("FAILING_PART=slow scripts/release.sh gate package").status.success());
+    repository.succeeds("test ! -e dist; FAILING_PART=soak scripts/release.sh gate package");
 }
 
 #[test]
