@@ -58,13 +58,17 @@ pub fn flow(address: Ipv4Addr) -> Result<Request> {
         loop {
             let mut buffer = [0; 100];
             let length = socket.recv(&mut buffer)?;
-            let line = String::from_utf8_lossy(&buffer[..length]);
-            if let Some(node) = line.trim().strip_suffix(&format!(" {number}")) {
+            if let Some(node) = responder(&String::from_utf8_lossy(&buffer[..length]), number) {
                 return Ok(Response::ServedOn(node.to_owned()));
             }
         }
     };
     Ok(Box::new(move || (1..DATAGRAMS).fold(exchange(), |result, _| result.or_else(|_| exchange()))))
+}
+
+/// Returns the node that responds to the request `number` in `datagram`. socat puts responses that are ready together into one datagram.
+fn responder(datagram: &str, number: u64) -> Option<&str> {
+    datagram.lines().find_map(|line| line.strip_suffix(&format!(" {number}")))
 }
 
 /// Returns a test client's request function, which makes the pod at `address` look up the Service `kubernetes` in DNS.
@@ -75,4 +79,10 @@ pub fn lookups(address: Ipv4Addr) -> Request {
         contains(&output, "Address: 10.43.0.1\n")?;
         Ok(Response::Served)
     })
+}
+
+#[test]
+fn udp_response_is_found_among_several_in_one_datagram() {
+    let responders = [6, 576, 577, 578].map(|number| responder("worker 576\nworker 577\n", number));
+    assert_eq!(responders, [None, Some("worker"), Some("worker"), None]);
 }
