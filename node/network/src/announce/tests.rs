@@ -366,6 +366,11 @@ fn wait_for_frames(client: &Namespace, hook: &str, count: usize, frames: &str, c
     client.sh("nft delete table bridge seen");
 }
 
+/// Returns how many sockets of the node listen for advertisements.
+fn election_sockets(node: &Namespace) -> usize {
+    node.sh("cat /proc/net/packet").matches("88b5").count()
+}
+
 /// Waits until `count` frames have matched the nftables expression `frames`. Throughout that time, it asserts that both test addresses
 /// still resolve to the first node.
 fn stays_at_first_node(client: &Namespace, count: usize, frames: &str) {
@@ -377,7 +382,7 @@ fn stays_at_first_node(client: &Namespace, count: usize, frames: &str) {
 /// Starts the second node, and waits until it has heard the advertisements of the first.
 fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache>) -> DropGuard {
     let running = announce(node, NAMES[1], services);
-    eventually("it listens", || node.sh("cat /proc/net/packet").contains("88b5").then_some(()));
+    eventually("it listens", || (election_sockets(node) > 0).then_some(()));
     wait_for_frames(client, "forward", 2, "ether type 0x88b5", || ());
     running
 }

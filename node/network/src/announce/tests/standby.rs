@@ -30,17 +30,25 @@ fn stand_by(
     let (agent_dir, exited) = (agent_dir.to_owned(), agent_exited.clone().cancelled_owned().map(Ok));
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
     runtime.spawn_blocking(disk);
-    let sockets = || node.sh("cat /proc/net/packet").matches("88b5").count();
-    let before = sockets();
+    let before = election_sockets(node);
     let standby = move || runtime.block_on(park_after(exited, &agent_dir, NAMES[0], addresses)).unwrap();
     let running = node.run(|| std::thread::spawn(standby));
-    eventually("the standby listens", || (sockets() > before).then_some(()));
+    eventually("the standby listens", || (election_sockets(node) > before).then_some(()));
     running
 }
 
 /// Waits until the bridge has sent the first node three more advertisements.
 fn first_node_hears_advertisements(client: &Namespace) {
     wait_for_frames(client, "forward", 3, "oifname node0 ether type 0x88b5", || ());
+}
+
+/// Lets the second node hold the addresses until the first node has heard of that, and then stops it.
+fn second_node_claims_and_stops(client: &Namespace, nodes: &[Namespace], services: &Arc<ServiceCache>) {
+    let second = announce(&nodes[1], NAMES[1], services);
+    assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [1, 1]);
+    first_node_hears_advertisements(client);
+    drop(second);
+    eventually("the second node stops", || (election_sockets(&nodes[1]) == 0).then_some(()));
 }
 
 /// Lets the second node take the addresses during a partition, and waits until the first node has given them up after its end.
@@ -61,11 +69,8 @@ fn standby_does_not_park_addresses_that_moved_while_the_agent_hung() {
     put_service(&services, "Cluster");
     let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
     let standby = stand_by(&nodes[0], directory.path(), &agent_exited, || ());
-    let second = announce(&nodes[1], NAMES[1], &services);
-    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [1, 1]);
-    first_node_hears_advertisements(&client);
+    second_node_claims_and_stops(&client, &nodes, &services);
     // The new holder restarts, and is silent for longer than the timeout of an election.
-    drop(second);
     client.sh("sleep 2");
 
     agent_exited.cancel();
@@ -84,11 +89,7 @@ fn standby_yields_what_the_agent_parked_after_a_claim_of_another_node() {
     put_service(&services, "Cluster");
     let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
     let standby = stand_by(&nodes[0], directory.path(), &agent_exited, || ());
-    let second = announce(&nodes[1], NAMES[1], &services);
-    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [1, 1]);
-    first_node_hears_advertisements(&client);
-    drop(second);
-    eventually("the second node stops", || (!nodes[1].sh("cat /proc/net/packet").contains("88b5")).then_some(()));
+    second_node_claims_and_stops(&client, &nodes, &services);
 
     // The first node has kept the addresses, and its agent parks them as it stops.
     let addresses = on_link(&nodes[0]);
