@@ -44,6 +44,7 @@ clean-data: down
 
 setup:
 	@scripts/setup.sh
+	@scripts/invalidate-other-clone.sh
 
 kubectl: setup
 	@scripts/setup-kubectl.sh

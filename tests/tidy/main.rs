@@ -2,6 +2,7 @@
 //! so it runs in seconds.
 
 mod blocking;
+mod clones;
 mod code;
 mod dependencies;
 mod docs;
