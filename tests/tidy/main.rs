@@ -7,6 +7,7 @@ mod code;
 mod dependencies;
 mod docs;
 mod release;
+mod repository;
 mod words;
 
 use std::path::{Path, PathBuf};

@@ -1,9 +1,6 @@
 //! Checks the guards of `scripts/release.sh`, in a small repository whose `make` only pretends to build.
 
-use std::path::PathBuf;
-use std::process::{Command, Output};
-
-use crate::root;
+use crate::repository::Repository;
 
 /// Creates a tagged repository with the real scripts. Its `make package` writes an archive, and then runs `$DURING_BUILD`.
 /// Its `make test-long` fails if it is to run the part `$FAILING_PART`.
@@ -21,29 +18,7 @@ const SETUP: &str = r#"
     git add . && git commit --quiet --message release && git tag v9.0.0
 "#;
 
-struct Repository(PathBuf);
-
 impl Repository {
-    fn new(name: &str) -> Self {
-        let repository = Self(std::env::temp_dir().join(format!("xebec-release-{name}-{}", std::process::id())));
-        std::fs::create_dir(&repository.0).expect("a temporary directory");
-        repository.succeeds(SETUP);
-        repository
-    }
-
-    fn run(&self, script: &str) -> Output {
-        let mut bash = Command::new("bash");
-        // `make release` runs this test in its gate, with variables of its own.
-        bash.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH"));
-        bash.env("SOURCES", root()).env("HOME", &self.0).envs([("CRICTL", "none"), ("XEBEC_TEST_DATA", "none")]);
-        bash.current_dir(&self.0).args(["-ec", script]).output().expect("bash runs")
-    }
-
-    fn succeeds(&self, script: &str) {
-        let output = self.run(script);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
-
     /// Asserts that the script fails with `reason`, and that the gate has not run.
     fn fails(&self, script: &str, reason: &str) {
         let output = self.run(script);
@@ -52,15 +27,9 @@ impl Repository {
     }
 }
 
-impl Drop for Repository {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).expect("the temporary directory is removed");
-    }
-}
-
 #[test]
 fn release_rejects_a_changelog_that_calls_the_version_unreleased() {
-    let repository = Repository::new("unreleased");
+    let repository = Repository::new("unreleased", SETUP);
     repository.succeeds("scripts/release.sh notes; grep New. dist/notes.md");
     repository.succeeds("sed -i '1s/$/, unreleased/' CHANGELOG.md; git commit -am edit; git tag --force v9.0.0");
     repository.fails("scripts/release.sh notes", "calls 9.0.0 unreleased");
@@ -68,14 +37,14 @@ fn release_rejects_a_changelog_that_calls_the_version_unreleased() {
 
 #[test]
 fn release_rejects_packages_if_the_commit_changed_during_their_build() {
-    let repository = Repository::new("changed");
+    let repository = Repository::new("changed", SETUP);
     repository.fails("DURING_BUILD='git commit --allow-empty -m later' scripts/release.sh package", "the tag v9.0.0");
     repository.fails("git tag --force v9.0.0; scripts/release.sh checksums", "incomplete or of another commit");
 }
 
 #[test]
 fn release_checks_the_inputs_of_its_build_before_the_gate() {
-    let repository = Repository::new("inputs");
+    let repository = Repository::new("inputs", SETUP);
     repository.fails("PGO=missing scripts/release.sh gate package", "PGO=missing: no such file");
     repository.succeeds("scripts/release.sh gate package");
     repository.fails("scripts/release.sh gate package", "files of an earlier build");
@@ -83,14 +52,14 @@ fn release_checks_the_inputs_of_its_build_before_the_gate() {
 
 #[test]
 fn release_builds_no_packages_if_a_slow_test_fails() {
-    let repository = Repository::new("slow");
+    let repository = Repository::new("slow", SETUP);
     assert!(!repository.run("FAILING_PART=slow scripts/release.sh gate package").status.success());
     repository.succeeds("test ! -e dist; FAILING_PART=soak scripts/release.sh gate package");
 }
 
 #[test]
 fn release_does_not_compare_the_costs_of_a_version_with_itself() {
-    let repository = Repository::new("costs");
+    let repository = Repository::new("costs", SETUP);
     repository.succeeds("scripts/release.sh package");
     repository.fails("RELEASED_ARCHIVE=$(echo dist/*.tar.gz) scripts/release.sh costs", "has version 9.0.0");
 }
