@@ -8,6 +8,7 @@
 
 mod health;
 mod overdue;
+mod running_clock;
 mod taints;
 mod zone_states;
 
@@ -25,7 +26,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::time::Instant;
 
 use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
@@ -53,6 +53,11 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let leases = context.informers.in_namespace::<Lease>(LEASE_NAMESPACE);
     let heartbeats = Arc::new(Heartbeats::default());
+    let timed = heartbeats.clone();
+    context.keep_running("heartbeat-clock", move || {
+        let timed = timed.clone();
+        async move { Err::<(), _>(timed.clock.keep_ticking().await) }
+    });
     overdue::start(context, heartbeats.clone());
     let heard = heartbeats.clone();
     leases.on_change(move |change| heard.hear_lease(change));
@@ -195,7 +200,7 @@ impl NodeLifecycle {
             evictions(node);
             let health = NodeHealth {
                 uid: node.uid().to_owned(),
-                first_seen: Instant::now(),
+                first_seen: self.heartbeats.clock.now(),
                 was_ready: None,
                 are_pods_marked: false,
             };

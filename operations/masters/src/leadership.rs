@@ -28,25 +28,48 @@ pub fn watch_leadership(store: Store, backoff: CrashLoopBackoff) -> control_plan
             () = backoff.elapsed() => {}
             () = stopped => return,
         }
-        follow(store.leadership(), move || store.is_out_of_space(), sender).await;
+        follow(store.leadership(), move || Disk::of(&store), sender).await;
     });
     leadership
 }
 
+/// Whether the state of the disks lets the store accept writes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Disk {
+    Working,
+    OutOfSpace,
+    /// This member's disk has hung for this long. The member keeps leading if no other can take over.
+    Hung(Duration),
+}
+
+impl Disk {
+    fn of(store: &Store) -> Disk {
+        if let Some(time) = store.disk_status().hung {
+            Disk::Hung(time)
+        } else if store.is_out_of_space() {
+            Disk::OutOfSpace
+        } else {
+            Disk::Working
+        }
+    }
+}
+
 async fn follow(
     mut source: watch::Receiver<Leadership>,
-    is_out_of_space: impl Fn() -> bool,
+    disk: impl Fn() -> Disk,
     sender: watch::Sender<Option<Bytes>>,
 ) {
     let mut blocked_since: Option<Instant> = None;
     loop {
         let now = *source.borrow_and_update();
-        let has_quorum = now.leader.is_some();
-        let is_blocked = now.is_leader && (!has_quorum || is_out_of_space());
+        let disk = disk();
+        let hung_since = if let Disk::Hung(time) = disk { Instant::now().checked_sub(time) } else { None };
+        let can_commit = now.leader.is_some() && hung_since.is_none();
+        let is_blocked = now.is_leader && (!can_commit || disk == Disk::OutOfSpace);
         let is_overdue = blocked_since.is_some_and(|since| since.elapsed() >= RENEW_DEADLINE);
-        blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(Instant::now));
+        blocked_since = is_blocked.then(|| blocked_since.or(hung_since).unwrap_or_else(Instant::now));
         // Without space they keep running, because their deletions free some.
-        let fence = (now.is_leader && (has_quorum || !is_overdue)).then(|| fence_of_term(now.term));
+        let fence = (now.is_leader && (can_commit || !is_overdue)).then(|| fence_of_term(now.term));
         let must_restart = is_overdue && !is_blocked;
         if must_restart || *sender.borrow() != fence {
             sender.send_replace(fence);
@@ -61,24 +84,29 @@ async fn follow(
 mod tests {
     use super::*;
 
+    const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
+
     #[tokio::test(start_paused = true)]
     async fn controllers_start_again_after_a_long_time_without_writes() {
         let (raft, source) = watch::channel(Leadership::default());
-        let (full, is_full) = watch::channel(false);
+        let (disks, disk) = watch::channel(Disk::Working);
         let (sender, mut fence) = watch::channel(None);
-        tokio::spawn(follow(source, move || *is_full.borrow(), sender));
-        // The known leader, whether the store is full, and for how many seconds; then whether the controllers are told, and run.
-        for step @ (leader, lacks_space, seconds, expected) in [
-            (Some(1), false, 2, (true, true)),
-            (None, false, 5, (false, true)),
-            (Some(1), false, 20, (false, true)),
-            (None, false, 12, (true, false)),
-            (Some(1), false, 2, (true, true)),
-            (Some(1), true, 12, (false, true)),
-            (Some(1), false, 2, (true, true)),
-            (Some(1), false, 20, (false, true)),
+        tokio::spawn(follow(source, move || *disk.borrow(), sender));
+        // The known leader, the state of the disks, and for how many seconds; then whether the controllers are told, and run.
+        for step @ (leader, disk, seconds, expected) in [
+            (Some(1), Disk::Working, 2, (true, true)),
+            (None, Disk::Working, 5, (false, true)),
+            (Some(1), Disk::Working, 20, (false, true)),
+            (None, Disk::Working, 12, (true, false)),
+            (Some(1), Disk::Working, 2, (true, true)),
+            (Some(1), Disk::OutOfSpace, 12, (false, true)),
+            (Some(1), Disk::Working, 2, (true, true)),
+            (Some(1), Disk::Working, 20, (false, true)),
+            (Some(1), Disk::Hung(DISK_HUNG_AFTER), 3, (false, true)),
+            (Some(1), Disk::Hung(DISK_HUNG_AFTER), 4, (true, false)),
+            (Some(1), Disk::Working, 2, (true, true)),
         ] {
-            full.send_replace(lacks_space);
+            disks.send_replace(disk);
             raft.send_replace(Leadership { term: 1, leader, is_leader: true });
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             let seen = (fence.has_changed().unwrap(), fence.borrow_and_update().is_some());

@@ -1,7 +1,7 @@
 //! Tracks the last heartbeat of each node, and builds the status of a node that has been silent for too long.
 //!
-//! A Lease renewal is timed from the moment at which this controller sees it, by a clock that is never set, regardless of the node's. A new leader treats all
-//! existing Leases as just renewed, because no node could renew its Lease while the API was unavailable.
+//! A Lease renewal is timed from the moment at which this controller sees it, by a [`RunningClock`], regardless of the node's clock. A new
+//! leader treats all existing Leases as just renewed, because no node could renew its Lease while the API was unavailable.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use api_client::{Change, Kind};
 
+use super::running_clock::RunningClock;
 use crate::context::until;
 use crate::support::Meta;
 
@@ -24,7 +24,9 @@ const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPres
 /// The last heartbeat of every node.
 #[derive(Default)]
 pub(super) struct Heartbeats {
-    last: Mutex<HashMap<String, Instant>>,
+    pub(super) clock: RunningClock,
+    /// The time of each node's last heartbeat on `clock`.
+    last: Mutex<HashMap<String, Duration>>,
     /// The `renewTime` of each node's Lease when the Lease was last seen, by node name.
     leases: Mutex<HashMap<String, Timestamp>>,
 }
@@ -37,7 +39,7 @@ impl Heartbeats {
             return;
         };
         if beat(new).is_some() && beat(new) != old.as_deref().and_then(beat) {
-            self.last.lock().insert(node.to_owned(), Instant::now());
+            self.last.lock().insert(node.to_owned(), self.clock.now());
         }
     }
 
@@ -54,7 +56,7 @@ impl Heartbeats {
     pub(super) fn confirm(&self, lease: &Lease) -> bool {
         let is_news = self.is_news(lease);
         if is_news {
-            self.last.lock().insert(lease.name().to_owned(), Instant::now());
+            self.last.lock().insert(lease.name().to_owned(), self.clock.now());
         }
         is_news
     }
@@ -67,8 +69,9 @@ impl Heartbeats {
     /// Returns the sorted names of the nodes whose last heartbeat is older than `limit`, each with that heartbeat's age.
     pub(super) fn silent_for(&self, limit: Duration) -> Vec<(String, Duration)> {
         let last = self.last.lock();
-        let silent = last.iter().filter(|(_, at)| at.elapsed() > limit);
-        let mut silent: Vec<_> = silent.map(|(name, at)| (name.clone(), at.elapsed())).collect();
+        let now = self.clock.now();
+        let silent = last.iter().filter(|(_, at)| now - **at > limit);
+        let mut silent: Vec<_> = silent.map(|(name, at)| (name.clone(), now - *at)).collect();
         silent.sort();
         silent
     }
@@ -80,10 +83,10 @@ impl Heartbeats {
 
     /// Returns the time that is left for the node's next heartbeat. `first_seen` is when this controller learned of the node. Only for a
     /// node that never reported, the time counts from its creation, which `now` is compared with.
-    pub(super) fn time_left(&self, node: &Node, first_seen: Instant, grace: Duration, now: Timestamp) -> Duration {
-        let since_heartbeat = self.last.lock().get(node.name()).map(Instant::elapsed);
+    pub(super) fn time_left(&self, node: &Node, first_seen: Duration, grace: Duration, now: Timestamp) -> Duration {
+        let since_heartbeat = self.last.lock().get(node.name()).map(|at| self.clock.now() - *at);
         let since_start = match ready_status(node) {
-            Some(_) => first_seen.elapsed(),
+            Some(_) => self.clock.now() - first_seen,
             None => until(node.created(), now),
         };
         grace.saturating_sub(since_heartbeat.map_or(since_start, |since| since.min(since_start)))
@@ -105,7 +108,8 @@ fn lease_beat(lease: &Lease) -> Option<Timestamp> {
 #[derive(Clone, Debug)]
 pub(super) struct NodeHealth {
     pub(super) uid: String,
-    pub(super) first_seen: Instant,
+    /// When the controller learned of the node, on the clock of [`Heartbeats`].
+    pub(super) first_seen: Duration,
     /// Whether the node was ready at the last check, or `None` before the first.
     pub(super) was_ready: Option<bool>,
     /// Whether the node's pods were marked as not ready since its heartbeats stopped.
@@ -176,12 +180,16 @@ mod tests {
 
     const GRACE: Duration = Duration::from_secs(50);
 
+    async fn run_for(heartbeats: &Heartbeats, seconds: u64) {
+        let _ = tokio::time::timeout(Duration::from_secs(seconds), heartbeats.clock.keep_ticking()).await;
+    }
+
     #[tokio::test(start_paused = true)]
     async fn node_monitor_grace_period_counts_from_the_time_when_the_last_heartbeat_was_observed() {
         let heartbeats = Heartbeats::default();
-        let first_seen = Instant::now();
+        let first_seen = heartbeats.clock.now();
         let left = || heartbeats.time_left(&node(0), first_seen, GRACE, at(0)).as_secs();
-        let pass = |seconds| tokio::time::advance(Duration::from_secs(seconds));
+        let pass = |seconds| run_for(&heartbeats, seconds);
         pass(20).await;
         assert_eq!(left(), 30, "a new leader grants the whole period");
         for (said, clock) in [(110, "right"), (900, "ahead"), (101, "behind")] {
@@ -200,8 +208,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn leaders_clock_matters_only_for_a_node_that_never_reported() {
         let heartbeats = Heartbeats::default();
-        let first_seen = Instant::now();
-        tokio::time::advance(Duration::from_secs(20)).await;
+        let first_seen = heartbeats.clock.now();
+        run_for(&heartbeats, 20).await;
         let left = |node: &Node, now| heartbeats.time_left(node, first_seen, GRACE, at(now)).as_secs();
         for now in [-7200, 20, 7200] {
             assert_eq!(left(&node(0), now), 30, "at {now}");

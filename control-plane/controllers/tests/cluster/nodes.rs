@@ -97,6 +97,27 @@ async fn leader_names_a_silent_node_until_its_term_or_the_grace_period_ends() {
 }
 
 #[tokio::test]
+async fn pause_of_the_leader_does_not_count_as_the_silence_of_a_node() {
+    let cluster = Cluster::start().await;
+    let is_ready_after = async |seconds: u64| {
+        skip(Duration::from_secs(seconds)).await;
+        let node = cluster.client.get::<Node>(None, "quiet").await.expect("the node");
+        let mut conditions = node.status.iter().flat_map(|status| &status.conditions).flatten();
+        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    };
+    cluster.nodes.add("quiet").await;
+    assert!(is_ready_after(11).await);
+    cluster.nodes.power_off("quiet");
+    // No timer fires during the pause, and all of them fire after it.
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(120)).await;
+    tokio::time::resume();
+    assert!(is_ready_after(30).await, "the node has time to reconnect");
+    assert!(!is_ready_after(25).await, "its grace period still ends");
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn node_with_a_long_lease_is_not_named_between_two_renewals() {
     let health = Health::default();
     let cluster = Cluster::start_with(|options| options.health = health.clone()).await;
