@@ -239,6 +239,9 @@ pub enum Command {
         /// Name of that agent's node.
         #[arg(long, default_value = "")]
         node_name: String,
+        /// The id of that node's cluster, or 0 if it is unknown.
+        #[arg(long, default_value_t = 0)]
+        cluster: u64,
         /// The addresses that the agent holds, each with its interface, in JSON.
         #[arg(long)]
         addresses: String,

@@ -80,8 +80,8 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Crictl(args) => ctr::run("crictl", "a release of kubernetes-sigs/cri-tools", args),
         Command::ClusterDns { cluster_domain, log_level, .. } => cluster_dns::run(&cluster_domain, log_level),
         Command::FenceWatchdog { agent_dir } => Ok(runtime()?.block_on(node::fence_watchdog(&agent_dir))?),
-        Command::PoolStandby { agent_dir, node_name, addresses } => {
-            Ok(node::pool_standby(&agent_dir, &node_name, &addresses)?)
+        Command::PoolStandby { agent_dir, node_name, cluster, addresses } => {
+            Ok(node::pool_standby(&agent_dir, &node_name, cluster, &addresses)?)
         }
         Command::Completion { shell } => completion::script(shell),
         Command::Complete { words } => runtime()?.block_on(completion::names(&words)),

@@ -276,20 +276,31 @@ impl Announcer {
     }
 
     fn receive(&mut self, packet: &Received) {
-        let Some((sender, claims)) = packets::parse_advertisement(&packet.payload) else {
-            return;
-        };
+        if let Some((sender, claims)) = packets::parse_advertisement(&packet.payload) {
+            self.receive_advertisement(packet, sender, &claims);
+        } else if let Some((sender, parked)) = packets::parse_parked(&packet.payload)
+            && !sender.is_foreign_to(self.own)
+        {
+            self.record_holder(packet.from, parked.into_iter());
+        }
+    }
+
+    /// Records that the host `node` is a node of this cluster, and has `addresses`.
+    fn record_holder(&mut self, node: Mac, addresses: impl Iterator<Item = IpAddr>) {
+        let known = addresses.filter(|address| self.addresses.contains(address));
+        self.holders.extend(known.map(|address| (address, (node, Instant::now()))));
+        if self.peers.len() < MAX_PEERS {
+            self.peers.insert(node, Instant::now());
+        }
+    }
+
+    fn receive_advertisement(&mut self, packet: &Received, sender: Sender, claims: &[Claim]) {
         if sender.is_foreign_to(self.own) {
-            self.receive_foreign(packet, sender, &claims);
+            self.receive_foreign(packet, sender, claims);
         } else if sender.node != self.own.node {
-            for claim in claims.iter().filter(|c| self.addresses.contains(&c.address)) {
-                self.holders.insert(claim.address, (packet.from, Instant::now()));
-            }
+            self.record_holder(packet.from, claims.iter().map(|claim| claim.address));
             if let Some(segment) = self.segments.get_mut(&packet.link) {
-                segment.election.receive(sender.node, &claims, Instant::now());
-            }
-            if self.peers.len() < MAX_PEERS {
-                self.peers.insert(packet.from, Instant::now());
+                segment.election.receive(sender.node, claims, Instant::now());
             }
         }
     }
@@ -349,8 +360,11 @@ impl Announcer {
         self.notice_conflict(packet);
         if let Some(Segment { link, election, .. }) = self.segments.get(&packet.link)
             && let Some(request) = parse(&packet.payload)
-            && election.holds(request.target)
+            && let Some(claim) = election.claim(request.target)
         {
+            if request.is_probe() {
+                self.advertisements.send(link.index, &packets::advertisement(self.own, &[claim]));
+            }
             let response = request.response(link.mac, packet.from);
             self.arp.send(link.index, &response);
         }

@@ -287,11 +287,20 @@ impl Election {
         claims.extend(self.released.drain(..).map(|address| Claim { address, penalty: None }));
         if self.advertise_at <= now {
             self.advertise_at = now + ADVERTISEMENT_INTERVAL;
-            claims.extend(
-                self.held().map(|address| Claim { address, penalty: Some(self.addresses[&address].fitness.penalty) }),
-            );
+            claims.extend(self.held().filter_map(|address| self.claim(address)));
+        } else {
+            claims.extend(outgoing.announce.iter().filter_map(|address| self.claim(*address)));
         }
         outgoing
+    }
+
+    /// Returns this node's claim to `address`, if it holds that address.
+    ///
+    /// The claim must precede every announcement and every response to a probe. A node that has not heard it, because the link was split
+    /// until now, would take this one for a host outside the cluster.
+    pub(super) fn claim(&self, address: IpAddr) -> Option<Claim> {
+        let own = self.addresses.get(&address).filter(|own| own.is_held())?;
+        Some(Claim { address, penalty: Some(own.fitness.penalty) })
     }
 
     /// Returns the next time at which [`Election::step`] must be called.

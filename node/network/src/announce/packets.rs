@@ -24,6 +24,8 @@ const ARP_REPLY: u8 = 2;
 /// The first bytes of an advertisement, the packet with which nodes elect the holder of a load balancer address. They include the format
 /// version.
 const MAGIC: &[u8] = b"xebec\x01";
+/// The first bytes of the packet in which a node without a running agent lists its parked addresses. Xebec 0.5 ignores that packet.
+const PARKED_MAGIC: &[u8] = b"xebec\x02";
 /// The number of address claims per advertisement packet, which fits into the minimum MTU of IPv6.
 const CLAIMS_PER_PACKET: usize = 70;
 const CLAIM_BYTES: usize = 17;
@@ -61,6 +63,11 @@ impl Request {
         // Only a packet from this link still has the hop limit 255.
         let is_valid = bytes[6..8] == [ICMPV6, 255] && bytes[40..42] == [NEIGHBOUR_SOLICITATION, 0];
         is_valid.then_some(Request { target, sender })
+    }
+
+    /// Returns whether the sender only tests whether the address is in use.
+    pub(super) fn is_probe(&self) -> bool {
+        self.sender.is_unspecified()
     }
 
     /// Builds the ARP or NDP response that tells the host at `to` that the target address is at the MAC address `own`.
@@ -217,6 +224,27 @@ pub(super) fn parse_advertisement(bytes: &[u8]) -> Option<(Sender, Vec<Claim>)> 
     Some((sender, claims.collect()))
 }
 
+/// Encodes the list of a node's parked addresses. A packet has the magic bytes, the ids of the node and of its cluster, the number of
+/// addresses, and 16 bytes for each.
+pub(super) fn parked(sender: Sender, addresses: &[IpAddr]) -> impl Iterator<Item = Packet> {
+    addresses.chunks(CLAIMS_PER_PACKET).map(move |addresses| {
+        let (node, cluster) = (sender.node.to_be_bytes(), sender.cluster.to_be_bytes());
+        let mut payload = [PARKED_MAGIC, &node, &cluster, &[addresses.len() as u8]].concat();
+        payload.extend(addresses.iter().flat_map(|address| as_ipv6(*address).octets()));
+        Packet { ether_type: ELECTION, to: BROADCAST, payload }
+    })
+}
+
+/// Returns the sending node, and the addresses that it has parked.
+pub(super) fn parse_parked(bytes: &[u8]) -> Option<(Sender, Vec<IpAddr>)> {
+    let (node, rest) = bytes.strip_prefix(PARKED_MAGIC)?.split_first_chunk()?;
+    let (cluster, rest) = rest.split_first_chunk()?;
+    let (count, rest) = rest.split_first()?;
+    let addresses = rest.as_chunks::<16>().0.get(..usize::from(*count))?;
+    let sender = Sender { node: u64::from_be_bytes(*node), cluster: u64::from_be_bytes(*cluster) };
+    Some((sender, addresses.iter().map(|address| Ipv6Addr::from(*address).to_canonical()).collect()))
+}
+
 pub(super) fn as_ipv6(address: IpAddr) -> Ipv6Addr {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
@@ -252,6 +280,24 @@ mod tests {
                 read.extend(some);
             }
             prop_assert_eq!(read, claims);
+        }
+
+        #[test]
+        fn lists_of_parked_addresses_parse_with_padding_and_are_no_advertisements(
+            node: u64,
+            cluster: u64,
+            addresses in prop::collection::vec(any::<IpAddr>().prop_map(|ip| ip.to_canonical()), 1..200),
+        ) {
+            let mut read = Vec::new();
+            for Packet { mut payload, .. } in parked(Sender { node, cluster }, &addresses) {
+                prop_assert_eq!(parse_parked(&payload[..payload.len() - 1]), None);
+                payload.extend([7; 20]);
+                prop_assert_eq!(parse_advertisement(&payload), None);
+                let (sender, some) = parse_parked(&payload).unwrap();
+                prop_assert_eq!(sender, Sender { node, cluster });
+                read.extend(some);
+            }
+            prop_assert_eq!(read, addresses);
         }
     }
 

@@ -67,12 +67,20 @@ pub(super) async fn record(addresses: &Parked, checkpoint: &Checkpoint) {
 
 /// Returns the pool addresses that the previous agent left on their interfaces ("parked") for its restart, and that have not expired since.
 pub(super) async fn still_parked(checkpoint: &Checkpoint) -> Parked {
-    let (Some(saved), Ok(netlink)) = (checkpoint.load::<Parked>(), connect()) else {
+    match checkpoint.load::<Parked>() {
+        Some(saved) => assigned(&saved).await,
+        None => Parked::new(),
+    }
+}
+
+/// Returns those of `wanted` that are on their interfaces now.
+pub(super) async fn assigned(wanted: &Parked) -> Parked {
+    let Ok(netlink) = connect() else {
         return Parked::new();
     };
     let present = addresses(&netlink).await.unwrap_or_default().into_iter();
     let present = present.map(|found| (found.device, found.address.addr()));
-    present.filter(|found| saved.contains(found)).collect()
+    present.filter(|found| wanted.contains(found)).collect()
 }
 
 /// Removes the load balancer pool addresses that were temporarily assigned to network interfaces so that the kernel would answer for them

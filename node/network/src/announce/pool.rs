@@ -62,10 +62,10 @@ pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), 
         parked: pool.parked.clone(),
         forwarded,
     };
-    let standby = pool.standby.take();
+    let (standby, cluster_uid) = (pool.standby.take(), pool.cluster_uid.clone());
     let standing_by = async {
         match standby {
-            Some(standby) => standby.follow(for_standby).await,
+            Some(standby) => standby.follow(for_standby, cluster_uid).await,
             None => pending().await,
         }
     };

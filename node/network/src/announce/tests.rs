@@ -416,6 +416,26 @@ fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_resta
 }
 
 #[test]
+fn probe_that_is_answered_before_the_next_advertisement_reports_no_conflict() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let _first = announce(&nodes[0], NAMES[0], &services);
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+    // The periodic advertisements have two claims. Without them, the link always looks as if it had just been repaired.
+    let periodic = format!("{ADVERTISEMENTS} @ll,224,8 2");
+    client.sh(&format!(
+        "nft 'table bridge loss {{ chain c {{ type filter hook forward priority 0; {periodic} drop; }}; }}'"
+    ));
+
+    let _second = announce(&nodes[1], NAMES[1], &services);
+    stays_at_first_node(&client, 3, PROBES);
+    assert_eq!(warnings(), [""; 0]);
+}
+
+#[test]
 fn load_balancer_ip_stays_through_a_short_stall_of_the_agent_and_moves_if_it_hangs() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);

@@ -183,3 +183,17 @@ fn node_does_not_take_a_load_balancer_ip_whose_holder_stops_advertising_but_answ
     assert!(!is_taken(true, TICK, is_lost, Election::holder_responded));
     assert!(is_taken(true, TICK, |probe| probe > 9, Election::holder_responded));
 }
+
+#[test]
+fn every_announcement_comes_with_a_claim() {
+    let (mut node, address, start) = alone(true);
+    let mut announcements = 0;
+    for now in (0..3000).map(|tick| start + TICK * tick) {
+        let outgoing = node.step(now);
+        if !outgoing.announce.is_empty() {
+            assert_eq!(outgoing.claims, [Claim { address, penalty: Some(0) }], "after {:?}", now - start);
+            announcements += 1;
+        }
+    }
+    assert!(announcements > 10);
+}

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::thread::JoinHandle;
 
 use super::*;
+use crate::announce::identity::id_of;
+use crate::announce::packets::Sender;
 use crate::announce::parked::{Parked, assign};
 use crate::announce::parked_checkpoint;
 use crate::announce::standby::park_after;
@@ -19,9 +21,10 @@ fn parked(node: &Namespace) -> [bool; 2] {
     ADDRESSES.map(|address| node.sh("ip address").contains(address))
 }
 
-/// Runs the standby of the first node on a thread, after `disk` on the only thread that it has for files.
+/// Runs the standby of the node `name` on a thread, after `disk` on the only thread that it has for files.
 fn stand_by(
     node: &Namespace,
+    name: &'static str,
     agent_dir: &Path,
     agent_exited: &CancellationToken,
     disk: impl FnOnce() + Send + 'static,
@@ -30,8 +33,9 @@ fn stand_by(
     let (agent_dir, exited) = (agent_dir.to_owned(), agent_exited.clone().cancelled_owned().map(Ok));
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
     runtime.spawn_blocking(disk);
+    let own = Sender { node: id_of(name), cluster: id_of("cluster") };
     let before = election_sockets(node);
-    let standby = move || runtime.block_on(park_after(exited, &agent_dir, NAMES[0], addresses)).unwrap();
+    let standby = move || runtime.block_on(park_after(exited, &agent_dir, own, addresses)).unwrap();
     let running = node.run(|| std::thread::spawn(standby));
     eventually("the standby listens", || (election_sockets(node) > before).then_some(()));
     running
@@ -68,7 +72,7 @@ fn standby_does_not_park_addresses_that_moved_while_the_agent_hung() {
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     put_service(&services, "Cluster");
     let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
-    let standby = stand_by(&nodes[0], directory.path(), &agent_exited, || ());
+    let standby = stand_by(&nodes[0], NAMES[0], directory.path(), &agent_exited, || ());
     second_node_claims_and_stops(&client, &nodes, &services);
     // The new holder restarts, and is silent for longer than the timeout of an election.
     client.sh("sleep 2");
@@ -88,7 +92,7 @@ fn standby_yields_what_the_agent_parked_after_a_claim_of_another_node() {
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     put_service(&services, "Cluster");
     let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
-    let standby = stand_by(&nodes[0], directory.path(), &agent_exited, || ());
+    let standby = stand_by(&nodes[0], NAMES[0], directory.path(), &agent_exited, || ());
     second_node_claims_and_stops(&client, &nodes, &services);
 
     // The first node has kept the addresses, and its agent parks them as it stops.
@@ -111,7 +115,7 @@ fn standby_parks_despite_echoed_advertisements_and_yields_while_its_disk_hangs()
     put_service(&services, "Cluster");
     let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
     let (hung_disk, disk) = std::sync::mpsc::channel::<()>();
-    let standby = stand_by(&nodes[0], directory.path(), &agent_exited, move || _ = disk.recv());
+    let standby = stand_by(&nodes[0], NAMES[0], directory.path(), &agent_exited, move || _ = disk.recv());
     let agent = announce(&nodes[0], NAMES[0], &services);
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
     client.ip("link set node0 type bridge_slave hairpin on");
@@ -124,4 +128,44 @@ fn standby_parks_despite_echoed_advertisements_and_yields_while_its_disk_hangs()
     first_node_yields_after_a_partition(&client, &nodes, &services);
     drop(hung_disk);
     standby.join().unwrap();
+}
+
+#[test]
+fn only_one_node_keeps_addresses_that_two_nodes_parked_during_a_partition() {
+    if let Some(reason) = missing(&["ip"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let (client, nodes) = lan();
+    client.ip("link set node0 nomaster");
+    let (directories, agents_exited) = (NAMES.map(|_| tempfile::tempdir().unwrap()), CancellationToken::new());
+    for node in [0, 1] {
+        stand_by(&nodes[node], NAMES[node], directories[node].path(), &agents_exited, || ());
+    }
+    agents_exited.cancel();
+    eventually("both nodes park", || (nodes.each_ref().map(parked) == [[true; 2]; 2]).then_some(()));
+
+    client.ip("link set node0 master lan");
+    let loser = eventually("one node yields", || nodes.iter().position(|node| parked(node) == [false; 2]));
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [1 - loser; 2]);
+}
+
+#[test]
+fn parked_addresses_are_a_conflict_only_for_a_node_of_another_cluster() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let (directory, agent_exited) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+    stand_by(&nodes[0], NAMES[0], directory.path(), &agent_exited, || ());
+    agent_exited.cancel();
+    eventually("the addresses are parked", || (parked(&nodes[0]) == [true; 2]).then_some(()));
+
+    let second = announce(&nodes[1], NAMES[1], &services);
+    stays_at_first_node(&client, 3, PROBES);
+    assert_eq!(warnings(), [""; 0]);
+
+    drop(second);
+    let _foreign = announce(&nodes[1], "node@staging", &services);
+    conflicts_are_reported(0);
 }
