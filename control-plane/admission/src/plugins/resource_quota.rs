@@ -9,6 +9,7 @@
 mod controller;
 mod count;
 mod devices;
+mod recounts;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -16,17 +17,21 @@ mod usage;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::time::Instant;
 
 use api_client::{AdminKind, ObjectReader};
 use api_machinery::{ObjectExt, Quantity, Status};
 use component_helpers::resource::{ResourceList, add, quantities};
 use dyn_async::dyn_async;
+use features::Features;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use validation::is_review;
 
 use super::forbid;
 use crate::interfaces::{Admission, Attributes, CommitPlan, CompanionWrite, Operation};
+
+use recounts::Recounts;
 
 pub use controller::run_quota_controller;
 
@@ -40,12 +45,13 @@ pub(super) struct ResourceQuota {
     reader: Arc<dyn ObjectReader>,
     locks: Box<[Arc<Mutex<()>>]>,
     hasher: RandomState,
+    recounts: Recounts,
 }
 
 impl ResourceQuota {
     pub(super) fn new(reader: Arc<dyn ObjectReader>) -> Self {
         let locks = std::iter::repeat_with(Arc::default).take(LOCKS).collect();
-        Self { reader, locks, hasher: RandomState::new() }
+        Self { reader, locks, hasher: RandomState::new(), recounts: Recounts::default() }
     }
 
     /// Waits until the caches have caught up with all writes in the store, so that they hold every object that the quotas count.
@@ -54,12 +60,22 @@ impl ResourceQuota {
         latest.await.map(drop)
     }
 
-    /// Returns the quota's usage after the write, or `None` if the write does not change it.
+    async fn recount(&self, quota: &Arc<Value>, features: Features) -> Result<ResourceList, Status> {
+        let began = Instant::now();
+        self.catch_up().await?;
+        let used = count::usage(self.reader.clone(), quota.clone(), features).await?;
+        self.recounts.record(quota, began, used.clone());
+        Ok(used)
+    }
+
+    /// Returns the quota's usage after the write, or `None` if the write does not change it. `arrival` is when the write reached this
+    /// plugin.
     async fn check(
         &self,
         attributes: &Attributes,
         object: &Value,
         quota: &Arc<Value>,
+        arrival: Instant,
     ) -> Result<Option<ResourceList>, Status> {
         let (group, resource) = (attributes.group.as_str(), attributes.resource.as_str());
         let hard = quantities(quota.field(&["spec", "hard"]));
@@ -98,10 +114,18 @@ impl ResourceQuota {
             return Ok(Some(used));
         }
         // Not counted yet, or counted before something went away: recount before refusing.
-        self.catch_up().await?;
-        let used = count::usage(self.reader.clone(), quota.clone(), attributes.features).await?;
+        let used = match self.recounts.since(quota, arrival) {
+            Some(used) => used,
+            None => self.recount(quota, attributes.features).await?,
+        };
         add_within_quota(quota, &hard, used, &delta).map(Some).map_err(|reason| forbid(attributes, reason))
     }
+}
+
+/// Returns whether the quota has a limit towards which the written kind counts.
+fn limits(quota: &Value, attributes: &Attributes) -> bool {
+    let mut names = quota["spec"]["hard"].as_object().into_iter().flat_map(|hard| hard.keys());
+    names.any(|name| usage::counts(&attributes.group, &attributes.resource, name))
 }
 
 /// Adds `delta` to the usage and returns the sum, or an error message if that exceeds the quota.
@@ -194,7 +218,15 @@ impl Admission for ResourceQuota {
         let Some(object) = attributes.object.as_ref().filter(|_| !quotas().is_empty()) else {
             return Ok(CommitPlan::default());
         };
-        let mut plan = CommitPlan::default();
+        let (mut plan, arrival) = (CommitPlan::default(), Instant::now());
+        // A write that no quota limits does not wait for the lock.
+        let is_limited = || quotas().iter().any(|quota| limits(quota, attributes));
+        if !is_limited() {
+            self.catch_up().await?;
+            if !is_limited() {
+                return Ok(plan);
+            }
+        }
         if !attributes.dry_run {
             let lock = self.hasher.hash_one(&attributes.namespace) as usize % LOCKS;
             // Its holder may be waiting for a conversion webhook.
@@ -203,7 +235,7 @@ impl Admission for ResourceQuota {
         }
         self.catch_up().await?;
         for quota in quotas() {
-            let Some(used) = self.check(attributes, object, &quota).await? else {
+            let Some(used) = self.check(attributes, object, &quota, arrival).await? else {
                 continue;
             };
             let mut changed = Value::clone(&quota);

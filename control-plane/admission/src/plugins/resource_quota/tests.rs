@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 
 use api_client::fake::Objects;
 use auth::UserInfo;
-use features::Features;
+use futures::FutureExt;
+use futures::future::join_all;
 
 use super::*;
 
@@ -26,6 +27,10 @@ fn pod(name: &str, cpu: Option<&str>) -> Value {
 
 /// Runs the quota plugin on an object, and returns the quota usage that would be committed with it, or the rejection message.
 async fn plan_commit(objects: &Arc<Objects>, resource: &str, object: Value) -> Result<Value, String> {
+    plan_with(&ResourceQuota::new(objects.clone()), resource, object).await
+}
+
+async fn plan_with(plugin: &ResourceQuota, resource: &str, object: Value) -> Result<Value, String> {
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
     let attributes = Attributes {
         operation: Operation::Create,
@@ -41,7 +46,6 @@ async fn plan_commit(objects: &Arc<Objects>, resource: &str, object: Value) -> R
         dry_run: false,
         ..Attributes::default()
     };
-    let plugin = ResourceQuota::new(objects.clone());
     assert!(plugin.handles(&attributes));
     let plan = plugin.plan_commit(&attributes).await.map_err(|s| s.message)?;
     let status = plan.companions.first().map(|write| &write.object["status"]);
@@ -75,6 +79,27 @@ async fn writes_are_charged_to_the_quota_and_rejected_beyond_it() {
     let rejection = "deployments.apps \"d\" is forbidden: exceeded quota: q, requested: count/deployments.apps=1, used: count/deployments.apps=0, limited: count/deployments.apps=0";
     let deployment = json!({"metadata": {"namespace": "a", "name": "d"}});
     assert_eq!(plan_commit(&objects, "deployments.apps", deployment).await, Err(rejection.into()));
+}
+
+#[tokio::test]
+async fn rejections_that_wait_together_share_a_recount_and_delay_no_unlimited_kind() {
+    let objects = Arc::new(Objects::default());
+    objects.put("", "pods", pod("running", None));
+    objects.put("", "resourcequotas", quota(json!({"pods": "1"}), json!({"pods": "1"})));
+    let plugin = ResourceQuota::new(objects.clone());
+    let create = || plan_with(&plugin, "pods", pod("p", None));
+
+    let locks = join_all(plugin.locks.iter().map(|lock| lock.lock())).await;
+    let mut waiting = join_all(std::iter::repeat_with(create).take(20));
+    assert!((&mut waiting).now_or_never().is_none());
+    let config_map = json!({"metadata": {"namespace": "a", "name": "c"}});
+    assert_eq!(plan_with(&plugin, "configmaps", config_map).now_or_never(), Some(Ok(Value::Null)));
+    drop(locks);
+    assert!(waiting.await.iter().all(Result::is_err));
+    assert_eq!(objects.visited.load(Ordering::Relaxed), 1);
+
+    objects.remove("", "pods", "a", "running");
+    assert_eq!(create().await, Ok(json!({"pods": "1"})), "a later request gets its own recount");
 }
 
 /// Checks that quota also applies to status updates of a claim, because a resizer records the requested capacity in
