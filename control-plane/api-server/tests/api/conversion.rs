@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
 use super::custom::{CRDS, define};
+use super::policies::enforce;
 use super::refused;
 use super::server::{Server, start};
+use crate::cluster::Cluster;
 
 const NEW: &str = "/apis/example.com/v2/namespaces/default/crates";
 const OLD: &str = "/apis/example.com/v1/namespaces/default/crates";
@@ -108,6 +110,26 @@ async fn custom_resources_written_in_one_version_are_readable_in_another_through
     assert_eq!(stored["spec"], json!({"amount": 8}));
     server.delete(&format!("{OLD}/old"), &Value::Null).await.expect("deleted");
     assert_eq!(refused(server.get(&path).await).0, 404);
+}
+
+#[tokio::test]
+async fn policy_binding_ends_at_the_first_parameter_that_cannot_be_converted() {
+    let (cluster, webhook) = (Cluster::start().await, converter(Arc::default()).await);
+    cluster.post(CRDS, &crates(&webhook)).await;
+    for name in ["a", "b", "c"] {
+        let object =
+            json!({"apiVersion": NAMES[1].0, "kind": "Crate", "metadata": {"name": name}, "spec": {"amount": UNLUCKY}});
+        cluster.post(NEW, &object).await;
+    }
+    let spec = json!({
+        "paramKind": {"apiVersion": NAMES[0].0, "kind": "Crate"},
+        "failurePolicy": "Ignore",
+        "validations": [{"expression": "false"}],
+    });
+    let binding = json!({"paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}});
+    enforce(&cluster, "validating", "sizes", spec, binding).await;
+    cluster.post("/api/v1/namespaces/default/configmaps", &json!({"metadata": {"name": "m"}})).await;
+    assert_eq!(webhook.take().len(), 1);
 }
 
 #[tokio::test]

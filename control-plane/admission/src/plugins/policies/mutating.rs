@@ -2,6 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy/mutating`.
 
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 use super::hooks::{Binding, Hook};
 use super::policy::{Change, Policy};
-use super::selection::{Invocation, Misconfigured, load, select};
+use super::selection::{Invocation, Misconfigured, load_next, select};
 use super::{MutatingPolicies, Shared};
 use crate::interfaces::{Attributes, ResourceMapping};
 use crate::plugins::activation::ActivationSource;
@@ -77,18 +78,18 @@ impl Failures {
 pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &mut Attributes) -> Result<(), Status> {
     let mut failures = Failures::default();
     let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
-    let mut invocations = Vec::new();
+    let mut invocations = VecDeque::new();
     for selected in select(shared, hooks, write, &lookups).await {
         match selected {
-            Ok(invocation) => invocations.push(invocation),
+            Ok(invocation) => invocations.push_back(Ok(invocation)),
             Err(Misconfigured { policy, binding, why }) => failures.add(policy, binding, &why, Reason::Forbidden),
         }
     }
     if !invocations.is_empty() {
         write.reinvocation.enter(PLUGIN, write.object.as_ref());
         let (mut versioned_cache, mut is_changed) = (VersionedAttributesCache::default(), false);
-        for invocation in invocations {
-            let invocation = match load(shared, Ok(invocation)).await {
+        while let Some(loaded) = load_next(shared, &mut invocations).await {
+            let invocation = match loaded {
                 Ok(invocation) => invocation,
                 Err(Misconfigured { policy, binding, why }) => {
                     failures.add(policy, binding, &why, Reason::Forbidden);

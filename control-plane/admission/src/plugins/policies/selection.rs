@@ -1,5 +1,6 @@
 //! Selects the policies, bindings and parameter objects that apply to a write.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -36,15 +37,28 @@ impl<'h> Misconfigured<'h> {
 
 pub(super) type Selected<'h> = Result<Invocation<'h, Param>, Misconfigured<'h>>;
 
-/// Parses the parameter object of an invocation. Callers drop the result before they load the next.
-pub(super) async fn load<'h>(shared: &Shared, selected: Selected<'h>) -> Result<Invocation<'h>, Misconfigured<'h>> {
-    let Invocation { policy, binding, mapping, params } = selected?;
+/// Takes the next of `selected`, and parses its parameter object. Callers drop the result before they load the next.
+///
+/// If that object cannot be loaded, the rest of its binding is skipped, because each parameter might wait for the same conversion webhook.
+pub(super) async fn load_next<'h>(
+    shared: &Shared,
+    selected: &mut VecDeque<Selected<'h>>,
+) -> Option<Result<Invocation<'h>, Misconfigured<'h>>> {
+    let Invocation { policy, binding, mapping, params } = match selected.pop_front()? {
+        Ok(invocation) => invocation,
+        Err(misconfigured) => return Some(Err(misconfigured)),
+    };
     let params = match params {
         Some(param) => param.load(&*shared.interfaces).await.map(Some),
         None => Ok(None),
     };
-    let params = params.map_err(|why| Misconfigured::binding(policy, binding, &why))?;
-    Ok(Invocation { policy, binding, mapping, params })
+    Some(match params {
+        Ok(params) => Ok(Invocation { policy, binding, mapping, params }),
+        Err(why) => {
+            selected.retain(|next| !next.as_ref().is_ok_and(|next| std::ptr::eq(next.binding, binding)));
+            Err(Misconfigured::binding(policy, binding, &why))
+        }
+    })
 }
 
 /// Returns the invocations of all policies that match the write, in order.
@@ -53,7 +67,7 @@ pub(super) async fn select<'h>(
     hooks: &'h [Arc<Hook>],
     write: &Attributes,
     lookups: &Lookups<'_>,
-) -> Vec<Selected<'h>> {
+) -> VecDeque<Selected<'h>> {
     let mut selected = Vec::new();
     for hook in hooks {
         let policy = &*hook.policy;
@@ -87,7 +101,7 @@ pub(super) async fn select<'h>(
             }
         }
     }
-    selected
+    selected.into()
 }
 
 /// Returns the parameter objects that a binding passes to its policy for a write. The list is empty if the binding does not match the

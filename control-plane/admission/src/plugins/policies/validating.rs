@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::Shared;
 use super::hooks::{Binding, Hook};
 use super::policy::{Policy, Validation};
-use super::selection::{Invocation, Misconfigured, load, select};
+use super::selection::{Invocation, Misconfigured, load_next, select};
 use crate::interfaces::Attributes;
 use crate::plugins::activation::ActivationSource;
 use crate::plugins::forbid;
@@ -96,8 +96,9 @@ pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &Attributes
     let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
     let mut findings = Findings::default();
     let mut versioned_cache = VersionedAttributesCache::default();
-    for selected in select(shared, hooks, write, &lookups).await {
-        let invocation = match load(shared, selected).await {
+    let mut selected = select(shared, hooks, write, &lookups).await;
+    while let Some(loaded) = load_next(shared, &mut selected).await {
+        let invocation = match loaded {
             Ok(invocation) => invocation,
             Err(found) => {
                 findings.misconfigured(&found);
