@@ -83,9 +83,13 @@ async fn ensure_policy(client: &Client, reader: &dyn ObjectReader, wanted: &Boot
     };
     let held = reader.get("rbac.authorization.k8s.io", wanted.resource, &wanted.namespace, &wanted.name);
     match held {
-        None => create(client, collection, &wanted.object).await,
+        None => match write(client, Verb::Post, collection, &wanted.object).await {
+            // Another master has just created the same default.
+            Err(status) if status.is_already_exists() => Ok(()),
+            result => result,
+        },
         Some(held) => match reconciled(&wanted.object, &held) {
-            Some(object) => replace(client, format!("{collection}/{}", wanted.name), &object).await,
+            Some(object) => write(client, Verb::Put, format!("{collection}/{}", wanted.name), &object).await,
             None => Ok(()),
         },
     }
@@ -149,34 +153,26 @@ async fn ensure_cluster_info(
 async fn ensure_config_map(client: &Client, reader: &dyn ObjectReader, wanted: &Value) -> Result<(), Status> {
     let path = format!("/api/v1/namespaces/{}/configmaps", wanted.namespace());
     match reader.get("", "configmaps", wanted.namespace(), wanted.name()) {
-        None => create(client, path, wanted).await,
+        None => write(client, Verb::Post, path, wanted).await,
         Some(held) if held["data"] == wanted["data"] => Ok(()),
         Some(held) => {
             let mut object = (*held).clone();
             object["data"] = wanted["data"].clone();
-            replace(client, format!("{path}/{}", wanted.name()), &object).await
+            write(client, Verb::Put, format!("{path}/{}", wanted.name()), &object).await
         }
     }
 }
 
-async fn create(client: &Client, path: String, object: &Value) -> Result<(), Status> {
-    match client.raw(Verb::Post, path, "application/json", Bytes::from(object.to_string())).await {
-        // Another server was faster.
-        Err(status) if !status.is_already_exists() => Err(status),
-        _ => Ok(()),
-    }
-}
-
-async fn replace(client: &Client, path: String, object: &Value) -> Result<(), Status> {
-    match client.raw(Verb::Put, path, "application/json", Bytes::from(object.to_string())).await {
-        Err(status) if !status.is_conflict() => Err(status),
-        _ => Ok(()),
-    }
+/// Writes an object. A conflict is returned like any other error, because the other writer may have written something else. The callers
+/// try again.
+async fn write(client: &Client, verb: Verb, path: String, object: &Value) -> Result<(), Status> {
+    client.raw(verb, path, "application/json", Bytes::from(object.to_string())).await.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use api_client::fake::{Calls, Objects};
+    use api_client::{Backend, Call, WatchStream};
 
     use super::*;
 
@@ -203,5 +199,33 @@ mod tests {
         }
         ensure().await;
         assert_eq!(calls.take(), []);
+    }
+
+    struct Conflicting;
+
+    #[dyn_async::dyn_async]
+    impl Backend for Conflicting {
+        async fn call(&self, call: Call) -> Result<Bytes, Status> {
+            Err(match call.verb {
+                Verb::Post => Status::already_exists("", "configmaps", "cluster-info"),
+                _ => Status::conflict("", "configmaps", "cluster-info", "the object has been modified"),
+            })
+        }
+
+        fn watch(&self, _: &str, _: &str) -> Result<WatchStream, Status> {
+            Err(Status::no_such_path())
+        }
+    }
+
+    #[tokio::test]
+    async fn write_that_meets_a_conflict_does_not_count_as_written() {
+        let objects = Objects::default();
+        let with_ca = |ca: &str| config_map("kube-public", "cluster-info", json!({"ca": ca}));
+        let client = Client::new(Arc::new(Conflicting), api_client::User::api_server());
+        let written = ensure_config_map(&client, &objects, &with_ca("new")).await;
+        assert!(written.is_err_and(|status| status.is_already_exists()));
+        objects.put("", "configmaps", with_ca("old"));
+        let written = ensure_config_map(&client, &objects, &with_ca("new")).await;
+        assert!(written.is_err_and(|status| status.is_conflict()));
     }
 }
