@@ -34,7 +34,8 @@ pub fn encode(row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
 pub struct Reference<'a> {
     /// The key of the row in the column family `rev` that holds the referenced value.
     pub target: &'a [u8; 12],
-    len: u32,
+    /// The size of the referenced value in bytes.
+    pub len: u32,
     checksum: u32,
     head: &'a [u8],
 }

@@ -186,6 +186,7 @@ impl PeerService {
                 no_space(pause).await
             }
             Kind::SnapshotChunk => self.incoming.chunk(body).await,
+            _ if !self.disk.require_space(self.incoming.bytes_to_come().await) => no_space(pause).await,
             _ => self.incoming.end(&self.raft, body).await,
         }
     }

@@ -192,7 +192,9 @@ impl Incoming {
         transfer.as_ref().map_or(0, |transfer| {
             let rest = transfer.size.saturating_sub(transfer.receiver.offset());
             let on_disk = transfer.copy_bytes.unwrap_or(u64::MAX).min(transfer.size);
-            (u128::from(rest) * u128::from(on_disk) / u128::from(transfer.size.max(1))) as u64
+            let in_proportion = (u128::from(rest) * u128::from(on_disk) / u128::from(transfer.size.max(1))) as u64;
+            // The second copies of large values are written only at the end, and are at most half of the state.
+            in_proportion.max(transfer.receiver.referenced_bytes().min(on_disk / 2))
         })
     }
 

@@ -11,6 +11,7 @@ use super::SnapshotError;
 use super::file::{Reader, Summary};
 use crate::engine::{Bulk, Engine};
 use crate::mvcc::engine::Family;
+use crate::mvcc::reference::Reference;
 
 /// The size of the block cache of a database that is only written.
 const CACHE_BYTES: usize = 1 << 20;
@@ -24,6 +25,8 @@ pub struct Receiver {
 struct NewState {
     /// The database, from the first rows on.
     engine: Option<Engine>,
+    /// The total size of the values to which the rows written so far only refer.
+    referenced_bytes: u64,
     // After the database: its directory goes once it is closed.
     directory: Directory,
 }
@@ -54,6 +57,10 @@ impl NewState {
     }
 
     fn write(&mut self, family: Family, rows: &[(Bytes, Bytes)]) -> Result<(), SnapshotError> {
+        if family == Family::Current {
+            let references = rows.iter().filter_map(|(_, row)| Reference::decode(row));
+            self.referenced_bytes += references.map(|reference| u64::from(reference.len)).sum::<u64>();
+        }
         let mut bulk = Bulk::new(self.engine()?);
         for (key, value) in rows {
             bulk.put(family, key, value)?;
@@ -68,13 +75,18 @@ impl Receiver {
         let path = folder.join(format!("{:016x}", rand::random::<u64>()));
         Self {
             reader: Reader::new(&path, VecDeque::new(), 0),
-            state: NewState { engine: None, directory: Directory(path) },
+            state: NewState { engine: None, referenced_bytes: 0, directory: Directory(path) },
         }
     }
 
     /// Returns the number of bytes received so far, which is the offset of the next chunk.
     pub fn offset(&self) -> u64 {
         self.reader.size()
+    }
+
+    /// Returns how many bytes, before compression, [`Self::finish`] will write for the references received so far.
+    pub fn referenced_bytes(&self) -> u64 {
+        self.state.referenced_bytes
     }
 
     /// Verifies and writes the next bytes of the snapshot. After an error the receiver must be dropped. The call blocks.
@@ -93,7 +105,7 @@ impl Receiver {
         }
         // This member's data format may have no references.
         state.engine()?.expand_references()?;
-        let NewState { engine, directory } = state;
+        let NewState { engine, directory, .. } = state;
         drop(engine);
         Ok(Received { directory, summary })
     }
