@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Stands in for `xebec server` in `chaos bench api --start upstream=scripts/upstream-server.sh`: runs etcd, kube-apiserver,
 # kube-controller-manager and kube-scheduler from the PATH, on loopback. Their clients' rate limits are lifted.
+# etcd must be 3.5.13 or later. With an older one, kube-apiserver serves no consistent list from its cache, and some watches fail.
 set -euo pipefail
 while [ $# -gt 0 ]; do
     case $1 in
@@ -31,8 +32,7 @@ END
 etcd_url=http://127.0.0.1:$etcd_port
 etcd --data-dir etcd --listen-client-urls "$etcd_url" --advertise-client-urls "$etcd_url" --listen-peer-urls http://127.0.0.1:0 \
     --initial-cluster default=http://localhost:2380 &
-# With WatchList, a watch from version 0 fails unless etcd is at least 3.4.31 or 3.5.13.
-kube-apiserver --feature-gates WatchList=false --etcd-servers "$etcd_url" --bind-address 127.0.0.1 --secure-port "$port" --advertise-address 192.0.2.1 \
+kube-apiserver --etcd-servers "$etcd_url" --bind-address 127.0.0.1 --secure-port "$port" --advertise-address 192.0.2.1 \
     --endpoint-reconciler-type none --tls-cert-file tls.crt --tls-private-key-file tls.key --token-auth-file tokens.csv \
     --authorization-mode Node,RBAC --service-cluster-ip-range 10.43.0.0/16 --service-account-issuer https://kubernetes.default.svc \
     --service-account-key-file service-account.key --service-account-signing-key-file service-account.key &
