@@ -7,7 +7,7 @@ use fake_servers::HookServer;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
-use super::custom::{CRDS, define};
+use super::custom::{CRDS, define, define_in};
 use super::policies::enforce;
 use super::refused;
 use super::server::{Server, start};
@@ -115,7 +115,7 @@ async fn custom_resources_written_in_one_version_are_readable_in_another_through
 #[tokio::test]
 async fn policy_binding_ends_at_the_first_parameter_that_cannot_be_converted() {
     let (cluster, webhook) = (Cluster::start().await, converter(Arc::default()).await);
-    cluster.post(CRDS, &crates(&webhook)).await;
+    define_in(&cluster, &crates(&webhook), NEW).await;
     for name in ["a", "b", "c"] {
         let object =
             json!({"apiVersion": NAMES[1].0, "kind": "Crate", "metadata": {"name": name}, "spec": {"amount": UNLUCKY}});

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 
 use super::refused;
 use super::server::{Server, start, start_over};
+use crate::cluster::{Cluster, JSON};
 
 pub(super) const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
@@ -98,6 +99,16 @@ pub(super) async fn define(server: &Server, crd: &Value) -> Value {
     let name = created.expect("a definition")["metadata"]["name"].clone();
     let path = format!("{CRDS}/{}", name.as_str().expect("name"));
     until(server, &path, is_established).await
+}
+
+/// Creates a CRD, and waits until `cluster` serves its resource at `path`.
+pub(super) async fn define_in(cluster: &Cluster, crd: &Value, path: &str) {
+    cluster.post(CRDS, crd).await;
+    let started = Instant::now();
+    while let Err(error) = cluster.ask(Verb::Get, path, JSON, &Value::Null).await {
+        assert!(started.elapsed() < Duration::from_secs(60), "{error:?}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
 }
 
 fn gets_no_names(response: &Result<Value, Status>) -> bool {

@@ -1,8 +1,6 @@
 //! Tests that random writes of a custom resource have the same results whether the server parses the whole object or leaves parts of it as
 //! unparsed JSON text.
 
-use std::time::{Duration, Instant};
-
 use api_client::Verb;
 use api_machinery::{ObjectExt, ObjectMutExt, apply_merge_patch};
 use proptest::prelude::*;
@@ -11,7 +9,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 
-use super::custom::{CRDS, GADGETS, gadget, gadgets};
+use super::custom::{GADGETS, define_in, gadget, gadgets};
 use super::policies::{constraints, enforce};
 use crate::cluster::{APPLY, Cluster, JSON, MERGE};
 
@@ -79,12 +77,7 @@ async fn define(cluster: &Cluster) {
     schema["properties"]["status"]["properties"]["history"] = json!({
         "type": "array", "items": {"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}}},
     });
-    cluster.post(CRDS, &crd).await;
-    let started = Instant::now();
-    while let Err(error) = cluster.ask(Verb::Get, GADGETS, JSON, &Value::Null).await {
-        assert!(started.elapsed() < Duration::from_secs(60), "{error:?}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    define_in(cluster, &crd, GADGETS).await;
 }
 
 /// Returns an object's JSON in a form that is the same in every run: its UID, resourceVersion and timestamps are blanked, and its
