@@ -213,9 +213,14 @@ async fn large_value_travels_once_and_arrives_without_a_reference() {
 
     let incoming = super::transfer::Incoming::new(dir.path().join("incoming"), CLUSTER);
     let words = |words: [u64; 2]| words.map(u64::to_le_bytes).concat();
-    incoming.begin(words([5, source.size().unwrap()]).into()).await.unwrap();
+    // With this size no bytes are left to come, so only the reference counts, for at most half of that size.
+    incoming.begin(words([5, sent.len() as u64]).into()).await.unwrap();
     incoming.chunk([&words([5, 0])[..], &sent].concat().into()).await.unwrap();
-    assert_eq!(incoming.bytes_to_come().await, MIB as u64, "the end of the transfer needs space for the second copy");
+    assert_eq!(
+        incoming.bytes_to_come().await,
+        sent.len() as u64 / 2,
+        "the end of the transfer needs space for the second copy"
+    );
 
     let state = dir.path().join("copy");
     receive(dir.path(), &sent).unwrap().move_to(&state).unwrap();

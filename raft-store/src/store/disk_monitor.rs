@@ -202,7 +202,10 @@ fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -
 
 #[cfg(test)]
 mod tests {
+    use openraft::async_runtime::WatchReceiver;
+
     use super::*;
+    use crate::peer::PeerError;
 
     #[test]
     fn member_with_a_low_disk_blocks_writes_only_if_voters_with_free_space_lack_a_majority() {
@@ -220,6 +223,26 @@ mod tests {
             let found = is_needed(1, &set, |id| with_space.contains(&id));
             assert_eq!(found, needed, "{with_space:?} of {voters:?}");
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn snapshot_transfer_neither_begins_nor_ends_without_space_for_the_rest() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = crate::Config::new(dir.path());
+        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        config.peer_urls = vec![format!("http://{address}")];
+        config.listen_peer_urls.clone_from(&config.peer_urls);
+        let store = crate::Store::open(config).await.unwrap();
+        store.ready().await.unwrap();
+        let (link, id, size) = (store.inner.node.peers.link(store.status().member_id), 5_u64, 1_u64 << 60);
+        let vote = store.raft().metrics().borrow_watched().vote;
+        let begin = [id, size].map(u64::to_le_bytes).concat();
+        let end = serde_json::json!({"id": id, "vote": vote}).to_string().into_bytes();
+        for (kind, body) in [(Kind::SnapshotBegin, begin), (Kind::SnapshotEnd, end)] {
+            let reply = link.call(kind, body.into(), Duration::from_secs(30)).await;
+            assert!(matches!(reply, Err(PeerError::Failed(crate::Error::NoSpace))), "{kind:?}: {reply:?}");
+        }
+        store.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
