@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build testbed check test test-long test-cargo-install coverage check-costs lint setup kubectl images package release root
+.PHONY: up down ha ha-down clean-data build testbed check test test-all test-gate test-long failover test-cargo-install coverage check-costs lint setup kubectl images package release root
 SHELL = /bin/bash
 
 # sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
@@ -71,7 +71,19 @@ check: setup
 	@scripts/check.sh "$(CRATE)" $(TESTS)
 
 test: root setup kubectl images
+	@scripts/test-smoke.sh
+
+test-all: root setup kubectl images
 	@scripts/test.sh
+
+# What the gate adds to `make test`.
+test-gate: root setup kubectl images
+	@scripts/test.sh --gate
+
+# Kills the leader of three datastore members under load, and checks what their clients saw.
+failover: setup
+	@cargo build --profile quick --locked --bin xebec --bin chaos $(TARGETS_quick)
+	@"$(CARGO_TARGET_DIR)/quick/chaos" failover --level store --runs 3
 
 # All parts, or some: `make test-long PARTS="install load"`.
 test-long: root setup kubectl images

@@ -29,7 +29,7 @@ if [ $status != 0 ]; then
     exit $status
 fi
 if [ "$crate" = raft-store ]; then
-    echo "==> The simulation needs another build, and is left out. make test runs it, and make lint checks it."
+    echo "==> The simulation needs another build, and is left out. make test-all runs it, and make lint checks it."
 fi
 # --all-targets would build workspace-hack as a benchmark, and so check its dev-dependencies: most of the workspace.
 cargo clippy --profile quick "${options[@]}" --lib --bins --tests --examples -- -D warnings

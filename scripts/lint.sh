@@ -10,6 +10,8 @@ cargo fmt --all --check
 echo "==> clippy"
 cargo clippy --profile quick --workspace --all-targets -- -D warnings
 cargo clippy --profile quick "${SIMULATION_TARGETS[@]}" -- -D warnings
+echo "==> rustdoc"
+RUSTDOCFLAGS='-D warnings' cargo doc --profile quick --workspace --no-deps --document-private-items
 echo "==> unused dependencies"
 cargo_tool machete
 cargo machete

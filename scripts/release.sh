@@ -67,6 +67,7 @@ step_advisories() {
 step_gate() {
     provide_test_data
     .ci/run
+    make test-all
     make test-long PARTS=slow
 }
 

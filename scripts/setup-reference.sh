@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packs the images of the reference cluster from Debian's and conda-forge's builds, each as reference/NAME:1 in NAME.tar of the cache,
-# and makes the root file system of its machines. It needs root, micromamba, and what scripts/setup-tests.sh installs.
+# and makes the root file system of its machines. It needs root, micromamba, and what scripts/setup-slow-tests.sh installs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tools.sh

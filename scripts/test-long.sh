@@ -27,7 +27,7 @@ run_part() {
     simulation) SIM_MINUTES=${SIM_MINUTES:-60} scripts/test.sh --profile simulation --no-capture ;;
     containerd)
         local version programs status=0
-        scripts/setup-tests.sh || return
+        scripts/setup-slow-tests.sh || return
         for version in 1.7 2; do
             programs=$(scripts/setup-containerd.sh $version) && PATH=$programs:$PATH scripts/test.sh --profile containerd || status=1
         done
@@ -35,33 +35,33 @@ run_part() {
         ;;
     kubelet)
         local programs status=0
-        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && programs=$(scripts/setup-containerd.sh 1.7) || return
+        scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && programs=$(scripts/setup-containerd.sh 1.7) || return
         compare_with_kubelet || status=1
         PATH=$programs:$PATH compare_with_kubelet || status=1
         return $status
         ;;
     comparisons)
-        scripts/setup-tests.sh || return
+        scripts/setup-slow-tests.sh || return
         [ -x "$TOOLS/go-nocgo/bin/go" ] || from_conda go-nocgo || { echo "error: Go and CoreDNS need micromamba" >&2; return 1; }
         PATH=$TOOLS/go-nocgo/bin:$TOOLS/upstream/bin:$PATH COMPARISONS_RECORD=1 scripts/test.sh -E 'test(/^comparisons::/)' &&
             PYTHONPATH=tests/testbed COMPARISONS_RECORD=1 scripts/sandbox.sh python3 -B tests/tests/system/comparisons/compare_controllers.py \
                 "${XEBEC:-$CARGO_TARGET_DIR/quick/xebec}"
         ;;
     long-forms | install | upgrade | master-files | import | load) scripts/test.sh --profile "$1" ;;
-    reference) scripts/setup-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;
-    migrate) scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && tests/migrate/test.sh "$CARGO_TARGET_DIR/quick" ;;
-    clients) scripts/setup-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;
+    reference) scripts/setup-slow-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;
+    migrate) scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && tests/migrate/test.sh "$CARGO_TARGET_DIR/quick" ;;
+    clients) scripts/setup-slow-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;
     tenants)
         local images=$CARGO_TARGET_DIR/xebec-example.tar
-        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && scripts/build-example-image.sh "$images" &&
+        scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && scripts/build-example-image.sh "$images" &&
             scripts/sandbox.sh python3 -B tests/tenants/run.py "$CARGO_TARGET_DIR/quick/xebec" "$images" --whole
         ;;
     soak)
-        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
+        scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
             scripts/sandbox.sh python3 -B tests/soak/soak.py "$CARGO_TARGET_DIR/quick/xebec" --minutes "${SOAK_MINUTES:-30}" ${SOAK_LEAK:+--leak}
         ;;
     conformance)
-        scripts/setup-tests.sh || return
+        scripts/setup-slow-tests.sh || return
         if [ -n "${XEBEC-}" ]; then make testbed PROFILE=quick; else cargo build --profile quick "${TEST_TARGETS[@]}"; fi || return
         PROFILE=quick tests/conformance/test.sh
         ;;
@@ -71,7 +71,7 @@ run_part() {
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
     vm)
         local scenarios status=0
-        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" || return
+        scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" || return
         [ -z "${VM_SCENARIOS-}" ] || { tests/vm/test.sh; return; }
         for scenarios in 'master offline' bundle deb; do VM_SCENARIOS=$scenarios tests/vm/test.sh || status=1; done
         return $status
@@ -91,7 +91,7 @@ run_part() {
         run_chaos "$1" --level operations "${versions[@]}"
         ;;
     chaos-operator)
-        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
+        scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
             "$CARGO_TARGET_DIR/quick/chaos" operator --minutes "$CHAOS_MINUTES"
         ;;
     chaos-*) run_chaos "$1" --level "${1#chaos-}" ;;

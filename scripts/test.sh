@@ -1,20 +1,22 @@
 #!/usr/bin/env bash
 # Builds and runs the tests of one of nextest's profiles (.config/nextest.toml), and summarizes their times and outcomes.
-# Arguments go to nextest. Without any, the tests marked as slow are left out. Whole-system tests need root.
+# Arguments go to nextest. Without any, this is `make test-all`, which leaves out the tests that are marked as slow. With `--gate`, it runs
+# only those of them that scripts/gate-filter.sh chooses. Whole-system tests need root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
 
+is_gate=
+[ "${1-}" != --gate ] || { is_gate=yes; shift; }
 cargo_tool nextest
 # It mostly waits for downloads.
-scripts/setup-tests.sh &
+if [ $# = 0 ]; then scripts/setup-tests.sh; else scripts/setup-slow-tests.sh; fi &
 setup=$!
 XEBEC_SKIPPED=$(mktemp) XEBEC_DEBUG_TEXT=$(mktemp)
 export XEBEC_SKIPPED XEBEC_DEBUG_TEXT XEBEC_VERIFY=1
 trap 'wait; rm "$XEBEC_SKIPPED" "$XEBEC_DEBUG_TEXT"' EXIT
 echo "==> Building the binary and all tests"
 cargo build --profile quick "${TEST_TARGETS[@]}"
-scripts/build-planted-bugs.sh
 cargo build --profile quick "${SIMULATION_TARGETS[@]}"
 wait $setup
 PATH=$PATH:$TOOLS/older-kubectl/bin
@@ -27,7 +29,13 @@ run_tests() { # run_tests REPORT ARGUMENT...
 }
 [[ $# = 0 || $* = *--run-ignored* ]] || set -- --run-ignored=all "$@"
 # The same targets as above: nothing is compiled again.
-run_tests tests "${TEST_TARGETS[@]}" "$@"
+chosen=()
+if [ -n "$is_gate" ]; then
+    filter=$(cargo nextest list --cargo-profile quick "${TEST_TARGETS[@]}" --message-format oneline -E 'binary_id(tests::system)' |
+        cut -d ' ' -f 2 | scripts/gate-filter.sh)
+    chosen=(-E "$filter")
+fi
+run_tests tests "${TEST_TARGETS[@]}" "${chosen[@]}" "$@"
 run_tests simulation "${SIMULATION_TARGETS[@]}" "$@"
 if [ $# = 0 ]; then
     echo "==> Running the examples in doc comments"
@@ -45,10 +53,7 @@ if [ -s "$XEBEC_DEBUG_TEXT" ]; then
     echo "==> xebec has shown Rust's debug text, which should be put into words:"
     sed -n 's/^/    /; 1,40p' "$XEBEC_DEBUG_TEXT"
 fi
-if ! diff <(echo "$host_before") <(scripts/host-state.sh); then
-    echo "error: the host changed during the tests (< before, > after); a test that does this belongs in the sandbox (.config/nextest.toml)" >&2
-    status=1
-fi
+check_host_is_unchanged "$host_before" || status=1
 if grep -q ': missing tool: ' "$XEBEC_SKIPPED"; then
     echo "error: scripts/setup.sh or scripts/setup-tests.sh must install every tool that a test needs" >&2
     exit 1

@@ -4,6 +4,11 @@ TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/xebec
 TEST_TARGETS=(--workspace --lib --bins --tests)
 # The store's simulation needs the planted bugs. It is built apart, because cargo would otherwise put them into the binary too.
 SIMULATION_TARGETS=(--workspace --test sim --features etcd-api/planted-bugs)
+DEBIAN_KEYS=/usr/share/keyrings/debian-archive-keyring.gpg
+# pip gives up after 15 seconds, which is too soon for a mirror that first fetches a large wheel.
+export PIP_DEFAULT_TIMEOUT=${PIP_DEFAULT_TIMEOUT:-180}
+
+is_ubuntu() { grep -qx ID=ubuntu /etc/os-release; }
 
 # from_conda PACKAGE: into $TOOLS/PACKAGE/bin. Fails without micromamba.
 from_conda() {
@@ -32,11 +37,32 @@ install_packages() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
 }
 
+# install_python_client NAME PACKAGE...: each in a folder of its own, since what they depend on differs. A wheel fits one version of Python,
+# so another one installs them again.
+install_python_client() {
+    local folder="$TOOLS/python/$1" name=$1 python
+    python=$(python3 -c 'import sys; print(sys.version.split()[0])')
+    local stamp="$python ${*:2}"
+    if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$stamp" ]; then
+        echo "==> Installing $name for Python $python"
+        rm -rf "$folder"
+        python3 -m pip install --quiet --disable-pip-version-check --root-user-action=ignore --no-warn-conflicts --target "$folder" "${@:2}"
+        echo "$stamp" >"$folder/.installed"
+    fi
+}
+
 set_test_limits() {
     # sudo allows 1,024 open files, and some tests hold several stores and their clients in one process.
     ulimit -Sn 65536 2>/dev/null || ulimit -Sn hard
     # Three slots for each core, because many tests mostly wait. .config/nextest.toml says how many slots a test takes.
     export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
+}
+
+# check_host_is_unchanged BEFORE: compares with an earlier output of scripts/host-state.sh.
+check_host_is_unchanged() {
+    ! diff <(echo "$1") <(scripts/host-state.sh) || return 0
+    echo "error: the host changed during the tests (< before, > after); a test that does this belongs in the sandbox (.config/nextest.toml)" >&2
+    return 1
 }
 
 # Creates the directory that keeps the reports of one run of the tests, and prints its path.

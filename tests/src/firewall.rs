@@ -31,7 +31,7 @@ impl Ufw {
     /// Runs a script on the host, in which `ufw` refers to this installation.
     pub fn sh(&self, host: &Host, script: &str) -> Result<String> {
         let package = cache().context("no cache directory")?.join("ufw");
-        ensure!(package.exists(), "ufw is missing: run scripts/setup-tests.sh");
+        ensure!(package.exists(), "ufw is missing: run scripts/setup-slow-tests.sh");
         let mut command = host.command("sh");
         command.args(["-ec", &format!("{UFW}\n{script}"), "sh"]);
         run(command.arg(self.root.path()).arg(package), "")?.ok()

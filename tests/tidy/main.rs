@@ -6,6 +6,7 @@ mod clones;
 mod code;
 mod dependencies;
 mod docs;
+mod gate;
 mod release;
 mod repository;
 mod words;

@@ -18,7 +18,7 @@ impl Repository {
 
     pub(crate) fn run(&self, script: &str) -> Output {
         let mut bash = Command::new("bash");
-        // `make test` and `make release` run these tests, with variables of their own.
+        // `make test-all` and `make release` run these tests, with variables of their own.
         let inherited = ["PATH", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN"];
         bash.env_clear().envs(std::env::vars_os().filter(|(name, _)| inherited.iter().any(|kept| name == kept)));
         bash.env("SOURCES", root()).env("HOME", &self.0).envs([("CRICTL", "none"), ("XEBEC_TEST_DATA", "none")]);

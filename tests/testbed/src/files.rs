@@ -91,7 +91,7 @@ pub fn cache() -> Option<PathBuf> {
 pub fn python_clients(name: &str) -> Result<PathBuf> {
     let cache = cache().context("neither XDG_CACHE_HOME nor HOME is set")?;
     let path = cache.join("python").join(name);
-    ensure!(path.join(".installed").is_file(), "{} is missing: run scripts/setup-tests.sh", path.display());
+    ensure!(path.join(".installed").is_file(), "{} is missing: run scripts/setup-slow-tests.sh", path.display());
     Ok(path)
 }
 

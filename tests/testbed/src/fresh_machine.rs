@@ -71,7 +71,7 @@ impl FreshMachine {
     /// programs until they change them, so they are quick to make.
     pub fn boot_with_runtime(usr: &Path, host: Host, name: &str) -> Result<Self> {
         let root = cache().context("no home")?.join("node-root");
-        ensure!(root.is_dir(), "{} is missing: run scripts/setup-tests.sh", root.display());
+        ensure!(root.is_dir(), "{} is missing: run scripts/setup-slow-tests.sh", root.display());
         Self::create(CREATE_THIN_DISK, &[&root, usr], host, name)
     }
 

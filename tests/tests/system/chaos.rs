@@ -33,6 +33,7 @@ fn chaos(flags: &[&str]) -> Result<()> {
 /// Checks that the servers that a benchmark starts exit gracefully, because a server that is killed writes no profile for profile-guided
 /// optimization. The test is a short version of the training run in `packaging/training.sh`.
 #[test]
+#[ignore = "slow"]
 fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()> {
     for load in ["api --only=create --operations=100", "store --only=put-100 --seconds=0.1"] {
         let directory = tempfile::tempdir()?;
@@ -58,6 +59,7 @@ fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()
 }
 
 #[test]
+#[ignore = "slow"]
 fn fleet_benchmark_creates_rolls_out_and_removes_a_small_workload_on_three_masters() -> Result<()> {
     let plot = tempfile::NamedTempFile::new()?;
     let start = format!("--start=xebec={}", binary()?.display());

@@ -24,7 +24,7 @@ pub fn because(why: impl Display) {
     }
 }
 
-/// Returns the skip reason for a missing program that the project's setup installs. `make test` fails if a test is skipped for this reason.
+/// Returns the skip reason for a missing program that the project's setup installs. `make test-all` fails if a test is skipped for this reason.
 pub fn missing_tool(name: impl Display) -> String {
     format!("missing tool: {name}")
 }

@@ -80,7 +80,7 @@ const BUS: &str = "DBUS_SYSTEM_BUS_ADDRESS=unix:abstract=firewalld";
 #[ignore = "slow"]
 fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_check_give() -> Result<()> {
     let root = cache().context("no cache directory")?.join("firewalld");
-    ensure!(root.exists(), "firewalld is missing: run scripts/setup-tests.sh");
+    ensure!(root.exists(), "firewalld is missing: run scripts/setup-slow-tests.sh");
     let (network, programs) = (Network::new()?, tempfile::tempdir()?);
     let program = programs.path().join("firewall-cmd");
     let client = format!("#!/bin/sh\n{BUS} exec chroot '{}' /usr/bin/firewall-cmd \"$@\"\n", root.display());

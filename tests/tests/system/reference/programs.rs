@@ -101,7 +101,7 @@ pub fn apply(site: &Site, objects: &str) -> Result<()> {
 
 /// Returns a command for a program that was installed from conda-forge.
 pub fn tool(name: &str) -> Result<Command> {
-    let folder = from_conda().with_context(|| format!("no {name}: run scripts/setup-tests.sh"))?;
+    let folder = from_conda().with_context(|| format!("no {name}: run scripts/setup-slow-tests.sh"))?;
     Ok(Command::new(folder.join("bin").join(name)))
 }
 
