@@ -23,6 +23,8 @@ pub struct ControlPlaneConfig {
     pub listen: SocketAddr,
     /// The settings of a test cluster. Set only in a cluster that exists for one test.
     pub test: Option<TestConfig>,
+    /// The root keys that encrypt Secrets. A test cluster has none, and stores them as plain text.
+    pub root_keys: Option<std::sync::Arc<dyn api_server::RootKeys>>,
     /// The additional ports on which components serve their metrics, at the same address as the API. Each entry holds the component and its
     /// port number.
     pub component_ports: Vec<(api_server::ComponentPort, u16)>,

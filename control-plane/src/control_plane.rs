@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use api_client::{Backend, Client, Pacer, User};
 use api_server::{
-    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, POST_START_CHECK, SecurityConfig, SecurityParts, ServiceRanges,
-    Settings, SharedServiceRanges, StartError, Store, TASK_FIX,
+    ApiServer, Config, Extension, POST_START_CHECK, SecurityConfig, SecurityParts, ServiceRanges, Settings,
+    SharedServiceRanges, StartError, Store, TASK_FIX,
 };
 use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
@@ -304,7 +304,7 @@ async fn start_api(
         listen: is_master.then_some(config.listen),
         tls: Some(pki.server_tls_config(config.min_tls)?),
         kubelet_tls: Some(pki.kubelet_tls_config()?),
-        encryption_key: is_master.then(|| config.directory.join(ENCRYPTION_KEY_FILE)),
+        root_keys: config.root_keys.clone(),
         settings: Settings {
             inflight: config.inflight,
             request_timeout: config.request_timeout,

@@ -72,6 +72,7 @@ mod request_size;
 mod restore;
 mod snapshot;
 mod store;
+mod survey;
 mod threads;
 mod types;
 mod watch;
@@ -92,6 +93,7 @@ pub use restore::{
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};
+pub use survey::{MemberSurvey, survey};
 pub use types::*;
 pub use watch::Watcher;
 

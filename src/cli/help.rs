@@ -48,6 +48,7 @@ xebec run --from nightly.snapshot -- kubectl get deployments -A
 xebec envtest --garbage-collection
 xebec token create --role server --ttl 1h
 xebec token rotate --new-token TOKEN
+xebec token rotate-server
 xebec token list
 xebec token delete abc123
 xebec kubeconfig --merge
@@ -72,6 +73,7 @@ xebec migrate node --token TOKEN --apply -- --max-pods 200
 xebec migrate addons coredns --apply
 xebec secrets-encrypt status
 xebec secrets-encrypt rotate-keys
+xebec secrets-encrypt rotate-root-key
 xebec certificate status
 xebec certificate rotate
 xebec certificate rotate-ca

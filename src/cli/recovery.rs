@@ -36,16 +36,16 @@ pub enum RecoveryCommand {
     ///
     /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Restore {
-        /// Snapshot file of a master, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in the bucket, or `latest`.
+        /// Snapshot file of a master, replaced/TIME to undo a restore, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in the bucket, or `latest`.
         #[arg(required_unless_present = "to_time")]
         file: Option<PathBuf>,
         #[command(flatten)]
         moment: MomentArgs,
-        /// Pre-shared token or server token of the snapshot's cluster, if this machine lacks its DATA_DIR/server/token. Prefer the
+        /// Pre-shared token or server token of the snapshot's cluster, if this machine lacks it or has a later one. Prefer the
         /// environment variable to the flag.
         #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
         token: Option<String>,
-        /// Restore from a witness's directory although it is damaged or outdated, and may lack acknowledged writes.
+        /// Restore from a directory although it is damaged or outdated, and may lack acknowledged writes.
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten, next_help_heading = "S3")]
@@ -55,7 +55,8 @@ pub enum RecoveryCommand {
     ///
     /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Reset {
-        /// Reset although this master's data is damaged or outdated, and may lack acknowledged writes.
+        /// Reset although this master may lack acknowledged writes: its data is damaged or outdated, or it is not ready while the other
+        /// masters have a quorum.
         #[arg(long)]
         accept_data_loss: bool,
     },

@@ -21,4 +21,8 @@ pub enum SecretsEncryptCommand {
     ///
     /// Safe to interrupt and run again: the old key is kept until no Secret uses it.
     RotateKeys,
+    /// Replace the root key on all masters, and re-encrypt every Secret with a new key.
+    ///
+    /// Every master must respond. Safe to interrupt and run again.
+    RotateRootKey,
 }

@@ -46,6 +46,11 @@ pub enum TokenCommand {
         #[arg(long)]
         agent: bool,
     },
+    /// Replace the server token, which decrypts snapshots, and print the new one. Run it on a master.
+    ///
+    /// It also replaces the root key, the key of Secrets and the pre-shared tokens, and ends with a snapshot. Every master must respond.
+    /// Safe to interrupt and run again.
+    RotateServer,
     /// List the tokens, without their secrets.
     List,
     /// Delete a token. Nodes that have already joined are not affected.

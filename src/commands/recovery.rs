@@ -11,8 +11,8 @@ use admin::cluster::ClusterAccess;
 use admin::token;
 use anyhow::{Context, Result, ensure};
 use file_util::atomic_file;
-use masters::Restore;
 use masters::join_token::{JoinToken, Role, Token};
+use masters::{Assurance, Recovered, Restore};
 use tokio::task::spawn_blocking;
 
 use super::local_master::LocalMaster;
@@ -111,14 +111,7 @@ async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
     let commit = move || {
         let restored = prepared.commit()?;
         println!("The snapshot is restored, and this master is the cluster's only one.");
-        print_next_steps(restored.aside.as_deref());
-        explain_copy(&restored.former_members);
-        if restored.uses_snapshot_ca {
-            eprintln!(
-                "warning: a lost CA of the store or the front proxy was taken from the snapshot. If you have changed those CAs \
-                 since, stop the other masters yourself, and change the CAs again."
-            );
-        }
+        print_next_steps(&restored);
         Ok(())
     };
     master.while_stopped(commit).await
@@ -126,39 +119,29 @@ async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
 
 async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {
     let server = existing(master)?;
+    // Any other master is stopped before the command.
+    let was_ready = master.is_service() && admin::status::is_ready(&ClusterAccess::at(&master.data_dir)).await;
     let reset = move || {
-        let aside = masters::reset_store(&server, accepts_loss)?;
+        let recovered = masters::reset_store(&server, Assurance { was_ready, accepts_loss })?;
         println!("This master is the cluster's only one.");
-        print_next_steps(Some(&aside));
-        if masters::lacks_shared_ca(&server) {
-            eprintln!("warning: a CA of the store or the front proxy is lost, so stop the other masters yourself");
-        }
+        recovered.iter().for_each(print_next_steps);
         Ok(())
     };
     master.while_stopped(reset).await
 }
 
-fn print_next_steps(aside: Option<&Path>) {
+fn print_next_steps(Recovered { aside, others }: &Recovered) {
     if let Some(aside) = aside {
         println!("Its old data is in {}; delete it once the cluster is healthy.", aside.display());
     }
-    println!("If you revoked a CA, key or token while this master was not running in the cluster, revoke it again.");
-    println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
-    println!("A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.");
-}
-
-/// Tells the operator that the restored master replaces the original cluster if it has the name or address of one of the `former` members,
-/// and otherwise runs a copy of it. Which case applies is not known yet, because the master's name and address are determined only when it
-/// starts.
-fn explain_copy(former: &[raft_store::Member]) {
-    if former.is_empty() {
-        return;
+    print!("{others}");
+    if !others.is_copy() {
+        println!(
+            "If you revoked a CA, key or token while this master was not running in the cluster, revoke it again."
+        );
+        println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
+        println!("A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.");
     }
-    println!("This master replaces the original cluster if it has one of these names or addresses:");
-    for member in former {
-        println!("  {} {}", member.name, member.peer_urls.join(","));
-    }
-    println!("Otherwise it runs a copy, which leaves the original's masters, nodes, --api-vip, pool and bucket alone.");
 }
 
 async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<Token>) -> Result<()> {

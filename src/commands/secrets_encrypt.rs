@@ -1,24 +1,29 @@
-//! `xebec secrets-encrypt`: shows and rotates the keys that encrypt Secrets at rest. The command only sends a request, and the API server
-//! does the work.
+//! `xebec secrets-encrypt`: shows and rotates the keys that encrypt Secrets at rest. The masters do the work.
 
+use admin::key_rotation;
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets::NOTHING};
 use serde_json::Value;
 
 use crate::cli::secrets_encrypt::{SecretsEncryptArgs, SecretsEncryptCommand};
 
-const PATH: &str = "/xebec/secrets-encryption";
 /// The provider name under which the encryption status counts the stored values that are not encrypted.
 const PLAIN: &str = "identity";
 
 pub async fn run(args: SecretsEncryptArgs) -> Result<()> {
-    let client = args.cluster.access().client().await?;
-    let (request, failed) = match args.command {
-        SecretsEncryptCommand::Status => (http::Request::get(PATH), "failed to get the encryption status"),
-        SecretsEncryptCommand::RotateKeys => (http::Request::post(PATH), "the key was not rotated"),
-    };
-    let text = client.request_text(request.body(Vec::new())?).await;
-    let encryption: Value = serde_json::from_str(&text.context(failed)?)?;
+    let cluster = args.cluster.access();
+    let client = cluster.client().await?;
+    match args.command {
+        SecretsEncryptCommand::Status => {}
+        SecretsEncryptCommand::RotateKeys if !key_rotation::has_own_root_key(&client).await => {
+            key_rotation::rotate_data_key(&client).await?;
+        }
+        SecretsEncryptCommand::RotateKeys | SecretsEncryptCommand::RotateRootKey => {
+            key_rotation::rotate_root_key(&cluster, &client).await?;
+        }
+    }
+    let encryption = client.request(http::Request::get(key_rotation::DATA_KEYS).body(Vec::new())?).await;
+    let encryption: Value = encryption.context("failed to get the encryption status")?;
     println!("{}", table(&encryption));
     Ok(())
 }

@@ -29,6 +29,7 @@ use machine::data_disk::DataDisk;
 use machine::health_socket;
 use machine::process::{self, StopSignals, notify_ready, notify_stopping};
 use machine::service::Service;
+use masters::keys::Keys;
 use masters::kubernetes_version::Follower;
 use masters::{EmbeddedStore, backups, data_dir, settings};
 use pki::{Pki, StoreTls};
@@ -67,7 +68,7 @@ struct ResolvedConfig {
 /// The reason why a running master stops without an error.
 enum End {
     Signal,
-    /// The master must restart, because its address or the cluster's features have changed. Neither can be changed in a running master,
+    /// The master must restart, because its address, the cluster's features or a CA of the masters have changed. None can be changed in a running master,
     /// because too many components use them.
     Restart,
 }
@@ -188,7 +189,8 @@ async fn serve(
         () = &mut moved => Err(Ok(End::Restart)),
         () = signals.received() => Err(Ok(End::Signal)),
     };
-    let Running { control_plane, agent, node_shutdown, heartbeat, api_vip, flush_backup, follower } = match begun {
+    let Running { control_plane, agent, node_shutdown, heartbeat, api_vip, flush_backup, follower, keys } = match begun
+    {
         Ok(running) => running,
         Err(outcome) => {
             lifetime.stop_early_pods().await;
@@ -206,6 +208,7 @@ async fn serve(
         why = masters::ended(&store, server, &resolved.fenced) => Err(why),
         () = &mut moved => Ok(End::Restart),
         () = follower.restart_due() => Ok(End::Restart),
+        () = keys.restart_due() => Ok(End::Restart),
     };
     tracing::info!("stopping; a second signal stops at once");
     if !matches!(outcome, Ok(End::Restart)) {
@@ -254,7 +257,6 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
         fenced: &resolved.fenced,
         health: &resolved.health,
     };
-    masters::complete_take_over(server)?;
     if masters::is_rejoin_requested(server) || (args.join.is_some() && !server.join("store/store.json").exists()) {
         // The API listens only once this master has a vote. If a second master failed then, the first would lose its quorum.
         let api = address::listen(args, resolved.own_address);
@@ -284,6 +286,7 @@ struct Running {
     /// A future that uploads the last changes to the continuous backup, once the API accepts no more writes.
     flush_backup: Option<BoxFuture<'static, ()>>,
     follower: Follower,
+    keys: Keys,
 }
 
 async fn start(
@@ -298,13 +301,13 @@ async fn start(
     let front = etcd_front(args, resolved, &store, tls, lifetime).await?;
     let (name, health) = (&resolved.node_name, &resolved.health);
     monitor_disk(&store, args, health, lifetime);
-    let versions = catch_up(resolved, &store, server, &pki).await?;
+    let (versions, keys) = catch_up(resolved, &store, server, &pki).await?;
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
     let features = record.settings.features();
     let security = security_for(args, resolved, features)?;
     data_dir::record_version(&args.data_dir, "server")?;
-    // The API server's start copies this file into the store, with the cluster's keys.
+    // This file goes into the store with the cluster's keys.
     settings::save(&record.settings, server)?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
@@ -314,27 +317,30 @@ async fn start(
     let follower = follower(&store, resolved, &settings, &living, features);
     let cluster_id = store.status().cluster_id;
     let mut config = control_plane_config(args, resolved, &security, &settings, cluster_id, features);
+    config.root_keys = Some(Arc::new(keys.clone()));
     config.local_storage &= !record.disable_local_storage;
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),
         snapshots,
         pki: pki.clone(),
+        keys: keys.clone(),
         fingerprints: Box::new(move || security.fingerprints()),
         store: store.clone(),
         server: server.to_owned(),
     };
     let mut extensions = extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
     let history = journal::prepare(args, &store, &versions, &mut extensions);
-    let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
-    let embedded = Arc::new(EmbeddedStore::new(store.clone(), server.to_owned(), versions));
+    let issuer = pre_shared::prepare(&keys, &options, &mut extensions).await?;
+    keys.publish().await?;
+    let embedded = Arc::new(EmbeddedStore::new(store.clone(), versions));
     let terms = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
     let control_plane =
         ControlPlane::start(config, pki.clone(), embedded, terms.clone(), living.clone(), extensions).await?;
     lifetime.tasks.spawn(lifetime.backoff.clone().run(store.clone(), living.clone(), lifetime.shutdown.clone()));
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     follower.announce().await;
-    watch_keys(&store, server, pki.clone(), health, lifetime);
+    watch_keys(&store, keys.clone(), pki.clone(), health, lifetime);
     let agent =
         own_node::start(args, resolved, &settings, &control_plane, &pki, node_shutdown.clone(), lifetime, features);
     let agent = match agent {
@@ -361,6 +367,7 @@ async fn start(
         node_shutdown,
         flush_backup,
         follower,
+        keys,
         heartbeat: keep_heartbeat(store, resolved, api, stop.clone()),
     })
 }
@@ -448,9 +455,8 @@ fn show_metrics(
 
 fn notify_of_reset(args: &ServerArgs, resolved: &ResolvedConfig, store: &Store, tls: &StoreTls, lifetime: &Lifetime) {
     let api = SocketAddr::new(resolved.own_address, args.https_port);
-    let check = resolved.health.check("reset-notice", TASK_FIX);
     let (server, stop) = (args.data_dir.join("server"), lifetime.shutdown.clone());
-    lifetime.tasks.spawn(masters::notify_of_reset(store, server, tls, api, check, stop));
+    lifetime.tasks.spawn(masters::notify_of_reset(store, server, tls, api, &resolved.health, stop));
 }
 
 /// Starts the task that renews certificates. It must start before the store has a quorum: if a clock jump has made this member's
@@ -467,13 +473,10 @@ fn monitor_disk(store: &Store, args: &ServerArgs, health: &Health, lifetime: &Li
     lifetime.tasks.spawn(monitor);
 }
 
-fn watch_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
+fn watch_keys(store: &Store, keys: Keys, pki: Pki, health: &Health, lifetime: &Lifetime) {
     let signer = masters::witness::keep_signing(store.clone(), pki.clone(), health.clone());
     lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(signer));
-    let token = masters::monitor_server_token(server.to_owned(), health.clone());
-    lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(token));
-    let (store, server) = (store.clone(), server.to_owned());
-    let watch_keys = move || masters::watch_keys(store.clone(), server.clone(), pki.clone());
+    let watch_keys = move || keys.clone().keep_watching();
     let check = health.check("master-keys", TASK_FIX);
     lifetime.tasks.spawn(check.keep_running(lifetime.shutdown.clone(), watch_keys));
 }
@@ -503,17 +506,18 @@ fn keep_heartbeat(store: Store, resolved: &ResolvedConfig, api: SocketAddr, stop
 }
 
 /// Waits until the store has a quorum, and reloads the cluster's CA and keys if they were rotated while this master was down. Returns the
-/// masters' software versions.
-async fn catch_up(resolved: &ResolvedConfig, store: &Store, server: &Path, pki: &Pki) -> Result<masters::Versions> {
+/// masters' software versions, and the keys.
+async fn catch_up(
+    resolved: &ResolvedConfig,
+    store: &Store,
+    server: &Path,
+    pki: &Pki,
+) -> Result<(masters::Versions, Keys)> {
     let (name, health) = (&resolved.node_name, &resolved.health);
     masters::quorum::wait(store, health).await;
     masters::clear_obsolete_alarms(store).await;
     let versions = masters::Versions::negotiate(store, name, health).await?;
-    if masters::adopt(store, server).await? {
-        tracing::info!("the cluster's CA or keys were rotated while this master was down: loading them");
-        pki.reload()?;
-    }
-    Ok(versions)
+    Ok((versions, Keys::open(store.clone(), server.to_owned(), pki.clone(), health).await?))
 }
 
 /// Serves etcd's API to clients on other machines that have a certificate of the store's CA.

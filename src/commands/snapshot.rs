@@ -31,7 +31,7 @@ const KUBERNETES_BUMP: u64 = 1_000_000_000;
 
 pub async fn run(args: SnapshotArgs) -> Result<()> {
     match args.command {
-        SnapshotCommand::Save(args) => save(*args).await,
+        SnapshotCommand::Save(args) => save(*args, |file| println!("{}", file.display())).await,
         SnapshotCommand::List(args) => list::run(*args).await,
         SnapshotCommand::Status(args) => {
             let status = backups::status(&args.file)?;
@@ -46,14 +46,26 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
     }
 }
 
-async fn save(given: SaveArgs) -> Result<()> {
+/// Saves and uploads a snapshot of the master in `data_dir`, as `xebec snapshot save` does.
+pub(super) async fn save_on_demand(data_dir: &Path) -> Result<()> {
+    let line = vec!["xebec".into(), "snapshot".into(), "save".into(), "--data-dir".into(), data_dir.into()];
+    match crate::cli::parse_flags(line, [])?.command {
+        crate::cli::Command::Snapshot(SnapshotArgs { command: SnapshotCommand::Save(args) }) => {
+            save(*args, |_| ()).await
+        }
+        _ => unreachable!("the line names that command"),
+    }
+}
+
+/// Saves a snapshot. `name_file` gets its path if the flags have named none.
+async fn save(given: SaveArgs, name_file: fn(&Path)) -> Result<()> {
     let args = of_master::fill_in(given.clone()).await?;
     let file = args.file.as_deref().context("specify the FILE to save to")?;
     let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
     let status = download(url, &args.tls, file).await?;
     eprintln!("Snapshot saved at {}: revision {}, {}", file.display(), status.revision, human(status.total_size));
     if given.file.is_none() {
-        println!("{}", file.display());
+        name_file(file);
     }
     if (given.file.is_none() || given.s3.is_given())
         && let master = LocalMaster::find(given.data_dir.as_deref())?

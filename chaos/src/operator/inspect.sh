@@ -35,7 +35,6 @@ for one in server agent witness; do
     fi
 done
 if grep -qs '^typo:' /etc/xebec/{server,agent,witness}.yaml || ! grep -q 1 /sys/class/net/eth0/carrier; then is_impaired=true; fi
-[ ! -e $data/server/token-changed ] || is_impaired=true
 
 cat <<END
 {

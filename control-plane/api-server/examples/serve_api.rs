@@ -53,7 +53,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         kubelet_tls: None,
         extensions: Vec::new(),
         health: Default::default(),
-        encryption_key: None,
+        root_keys: None,
         audit: None,
         documents: Vec::new(),
         settings: Settings {

@@ -55,7 +55,8 @@ pub use server::config::{Config, Inside, Security};
 pub use server::security::{SecurityConfig, SecurityOptions, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};
 pub use storage::encryption::{
-    ENCRYPTION_KEY_FILE, EncryptionError, HISTORY_SECRETS_PREFIX, InitialKeys, decrypt_entries,
+    ENCRYPTION_KEY_FILE, EncryptionError, HISTORY_SECRETS_PREFIX, InitialKeys, RING_KEY, RootKeys, decrypt_entries,
+    new_root_key, opens_ring, root_key_lines,
 };
 pub use storage::errors::from_store;
 pub use storage::memory::MemoryStore;

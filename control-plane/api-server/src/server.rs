@@ -11,7 +11,6 @@ pub(crate) mod security;
 mod tests;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ use crate::registry::snapshot::{Registry, RegistrySnapshot};
 use crate::registry::{Resource, snapshot};
 use crate::server::config::{Config, Inside};
 use crate::storage::cache::{Caches, FeedError, custom_prefix};
-use crate::storage::encryption::{EncryptedStore, EncryptionError};
+use crate::storage::encryption::{EncryptedStore, EncryptionError, RootKeys};
 use crate::storage::event_ttl::EventLeases;
 use crate::storage::store::{Store, StoreError};
 use crate::storage::{compaction, readiness};
@@ -97,7 +96,7 @@ impl ApiServer {
 
     async fn start_parts(config: Config, store: Arc<dyn Store>) -> Result<Self, StartError> {
         let listener = bind(config.listen).await?;
-        let encrypt = || with_encryption(store.clone(), config.encryption_key.as_deref());
+        let encrypt = || with_encryption(store.clone(), config.root_keys.clone());
         let (store, encryption) = retry_while_unavailable(encrypt).await?;
         let drained = CancellationToken::new();
         let ends_with_it = drained.clone().drop_guard();
@@ -256,12 +255,12 @@ async fn bind(address: Option<SocketAddr>) -> Result<Option<TcpListener>, StartE
 /// Wraps the store so that Secrets are encrypted, if a root key file is configured.
 async fn with_encryption(
     store: Arc<dyn Store>,
-    root_key: Option<&Path>,
+    root_keys: Option<Arc<dyn RootKeys>>,
 ) -> Result<(Arc<dyn Store>, Option<EncryptedStore>), StartError> {
-    let Some(root_key) = root_key else {
+    let Some(root_keys) = root_keys else {
         return Ok((store, None));
     };
-    let encrypted = EncryptedStore::open(store, root_key).await?;
+    let encrypted = EncryptedStore::open(store, root_keys).await?;
     Ok((Arc::new(encrypted.clone()), Some(encrypted)))
 }
 

@@ -37,29 +37,34 @@ impl Authority {
     pub(super) fn load_or_create(dir: &Path, name: &str, common_name: &str) -> Result<Self, PkiError> {
         let (certificate_path, key_path) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
         let unusable = |reason: String| PkiError::Unusable { path: certificate_path.clone(), reason };
-        let (pem, key_pem) = match (files::read_if_there(&certificate_path)?, files::read_if_there(&key_path)?) {
-            (Some(certificate), Some(key)) => (certificate, key),
+        let pair = match (files::read_if_there(&certificate_path)?, files::read_if_there(&key_path)?) {
+            (Some(certificate), Some(key)) => KeyPairPem { certificate, key },
             (Some(_), None) => {
                 return Err(unusable(format!("its key {} is missing", key_path.display())));
             }
             // A crash between the two writes leaves a key alone: nothing was signed with it yet.
-            (None, _) => create(name, common_name, &certificate_path, &key_path)?,
+            (None, _) => {
+                let pair = super::shared_keys::new_authority(common_name)?;
+                files::write(&key_path, pair.key.as_bytes(), files::PRIVATE)?;
+                files::write(&certificate_path, pair.certificate.as_bytes(), files::PUBLIC)?;
+                pair
+            }
         };
-        let trusted = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let trusted = trusted.map_err(|e| unusable(e.to_string()))?;
-        let der = trusted.first().ok_or_else(|| unusable("it holds no certificate".into()))?;
-        let key = KeyPair::from_pem(&key_pem)
-            .map_err(|e| PkiError::Unusable { path: key_path.clone(), reason: e.to_string() })?;
-        check_authority(der, &key).map_err(|e| unusable(e.to_string()))?;
-        let issuer = Issuer::from_ca_cert_der(der, key).map_err(|e| unusable(e.to_string()))?;
         let cross = files::read_if_there(&dir.join(format!("{name}-cross.crt")))?;
-        Ok(Self(Arc::new(Shared {
-            pem,
-            trusted,
-            cross: cross.unwrap_or_default(),
-            issuer,
-            postponed: Mutex::default(),
-        })))
+        Self::parse(&pair, cross.unwrap_or_default()).map_err(|why| match why {
+            NotACa::Key(source) => PkiError::Unusable { path: key_path, reason: source.to_string() },
+            why => unusable(why.to_string()),
+        })
+    }
+
+    pub(super) fn parse(pair: &KeyPairPem, cross: String) -> Result<Self, NotACa> {
+        let pem = pair.certificate.clone();
+        let trusted = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+        let der = trusted.first().ok_or(NotACa::Empty)?;
+        let key = KeyPair::from_pem(&pair.key).map_err(NotACa::Key)?;
+        check_authority(der, &key)?;
+        let issuer = Issuer::from_ca_cert_der(der, key)?;
+        Ok(Self(Arc::new(Shared { pem, trusted, cross, issuer, postponed: Mutex::default() })))
     }
 
     /// Returns all trusted CA certificates in PEM, this authority's own first.
@@ -139,7 +144,7 @@ impl Authority {
         if (from..=until).contains(&now) { Ok(()) } else { Err(PkiError::CaNotValid { from, until, now }) }
     }
 
-    fn issue(&self, profile: &Profile, now: u64) -> Result<KeyPairPem, rcgen::Error> {
+    pub(super) fn issue(&self, profile: &Profile, now: u64) -> Result<KeyPairPem, rcgen::Error> {
         let key = KeyPair::generate()?;
         let certificate = profile.params(now)?.signed_by(&key, self.issuer())?;
         Ok(KeyPairPem { certificate: certificate.pem() + self.cross(), key: key.serialize_pem() })
@@ -171,25 +176,17 @@ impl Authority {
     }
 }
 
-fn create(
-    name: &str,
-    common_name: &str,
-    certificate_path: &Path,
-    key_path: &Path,
-) -> Result<(String, String), PkiError> {
-    let issue = |source| PkiError::Issue { name: name.into(), source };
-    let key = KeyPair::generate().map_err(issue)?;
-    let params = profile::authority(common_name, unix_seconds(SystemTime::now()));
-    let pem = params.self_signed(&key).map_err(issue)?.pem();
-    let key_pem = key.serialize_pem();
-    files::write(key_path, key_pem.as_bytes(), files::PRIVATE)?;
-    files::write(certificate_path, pem.as_bytes(), files::PUBLIC)?;
-    Ok((pem, key_pem))
-}
-
 /// The reason why a certificate and a key cannot be used as a CA.
 #[derive(Debug, thiserror::Error)]
-enum NotACa {
+pub(super) enum NotACa {
+    #[error(transparent)]
+    Pem(#[from] rustls::pki_types::pem::Error),
+    #[error("it holds no certificate")]
+    Empty,
+    #[error(transparent)]
+    Key(rcgen::Error),
+    #[error(transparent)]
+    Issuer(#[from] rcgen::Error),
     #[error("it is not an X.509 certificate")]
     NotX509,
     #[error("it is not the certificate of an authority")]

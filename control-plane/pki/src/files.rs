@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use file_util::atomic_file;
 use file_util::atomic_file::Draft;
 use file_util::text_file;
-use rcgen::KeyPair;
 
 use super::PkiError;
 
@@ -97,7 +96,7 @@ pub fn key_or_create(dir: &Path, name: &str) -> Result<(), PkiError> {
     if read_if_there(&path)?.is_some() {
         return Ok(());
     }
-    let key = KeyPair::generate().map_err(|source| PkiError::Issue { name: name.into(), source })?;
-    write(&dir.join(format!("{name}.pub")), key.public_key_pem().as_bytes(), PUBLIC)?;
-    write(&path, key.serialize_pem().as_bytes(), PRIVATE)
+    let [key, public] = super::shared_keys::new_token_key()?;
+    write(&dir.join(format!("{name}.pub")), public.as_bytes(), PUBLIC)?;
+    write(&path, key.as_bytes(), PRIVATE)
 }

@@ -16,6 +16,7 @@ mod kubeconfig;
 mod profile;
 mod rotation;
 mod rotation_status;
+pub mod shared_keys;
 mod signer;
 mod store_pki;
 mod tls;
@@ -44,8 +45,8 @@ pub use files::KubeconfigFile;
 pub use key_file::keys_in_pem;
 pub use kubeconfig::{cluster_info, kubeconfig, with_ca};
 pub use rotation::{
-    CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates, conflicting_key,
-    expires_after, newest, rotate,
+    ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates, fingerprint, retired_token_keys,
+    rotate,
 };
 pub use rotation_status::RotationStatus;
 pub use signer::{CsrSummary, parse_csr};
@@ -171,7 +172,8 @@ impl Pki {
         files::create_dir(dir)?;
         let ca = Authority::load_or_create(dir, "ca", "kubernetes")?;
         let front_proxy_ca = Authority::load_or_create(dir, "front-proxy-ca", "front-proxy-ca")?;
-        let token_keys = TokenKeys::from_pems(&initial_token_keys(dir)?)?;
+        files::key_or_create(dir, "sa")?;
+        let token_keys = TokenKeys::from_pems(&read_token_keys(dir)?)?;
         let serving = ca.ensure(dir, &Profile::apiserver(config), SystemTime::now())?;
         let kubelet_client = ca.ensure(dir, &Profile::kubelet_client(), SystemTime::now())?;
         let front_proxy_client = front_proxy_ca.ensure(dir, &Profile::front_proxy_client(), SystemTime::now())?;
@@ -421,18 +423,6 @@ impl Pki {
         let _one = self.0.issued.lock();
         authority.ensure(&self.0.dir, profile, SystemTime::now())
     }
-}
-
-/// Returns the service-account keys with which a server starts. A lost key is replaced only in memory, until [`Pki::reload`] finds the
-/// cluster's: a new file could not be told from the result of a rotation.
-fn initial_token_keys(dir: &Path) -> Result<Vec<String>, PkiError> {
-    let has_started_before = dir.join("admin.key").exists();
-    if has_started_before && !dir.join("sa.key").exists() {
-        let key = rcgen::KeyPair::generate().map_err(|source| PkiError::Issue { name: "sa".into(), source })?;
-        return Ok(vec![key.serialize_pem()]);
-    }
-    files::key_or_create(dir, "sa")?;
-    read_token_keys(dir)
 }
 
 /// Reads the private keys of service-account tokens in PEM: the signing key, then the previous key while it is still trusted.

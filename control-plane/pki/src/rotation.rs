@@ -6,8 +6,6 @@
 //! Both CAs are in `ca.crt` from the start of the rotation until it is finished. Earlier certificates therefore stay valid, in whatever
 //! order masters, nodes and kubeconfigs pick up the change.
 
-mod order;
-
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
@@ -19,8 +17,6 @@ use sha2::{Digest, Sha256};
 use super::authority::{common_name, unix_seconds};
 use super::{PkiError, profile};
 
-pub use order::{conflicting_key, expires_after, newest};
-
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
 /// The file of the new CA's certificate as cross-signed by the old CA. It exists only during a rotation.
@@ -29,7 +25,7 @@ pub(super) const CA_CROSS: &str = "ca-cross.crt";
 const CA_FORMER_KEY: &str = "ca-former.key";
 /// The file of the CAs that are no longer trusted. They are kept because a join token that never expires identifies the cluster by the CA
 /// that it had when the token was created.
-pub const CA_RETIRED: &str = "ca-retired.crt";
+const CA_RETIRED: &str = "ca-retired.crt";
 const TOKEN_KEY: &str = "sa.key";
 /// The file of the trusted public keys. Lines before them, which readers of PEM skip, name the retired keys.
 const TOKEN_PUBLIC_KEYS: &str = "sa.pub";
@@ -185,6 +181,11 @@ fn retirement(pem: &str) -> String {
     format!("{RETIRED_PREFIX}{}\n", fingerprint(pem.as_bytes()))
 }
 
+/// Returns the fingerprints of the keys that the text of `sa.pub` names as retired.
+pub fn retired_token_keys(public: &str) -> impl Iterator<Item = &str> {
+    public.lines().filter_map(|line| line.strip_prefix(RETIRED_PREFIX))
+}
+
 fn issue(name: &str, source: rcgen::Error) -> PkiError {
     PkiError::Issue { name: name.to_owned(), source }
 }
@@ -197,7 +198,7 @@ pub fn certificates(pem: &str) -> Vec<String> {
 }
 
 /// Returns a short ID for a certificate or key: the first 8 bytes of its SHA-256, in hexadecimal.
-pub(super) fn fingerprint(der: &[u8]) -> String {
+pub fn fingerprint(der: &[u8]) -> String {
     hex::encode(&Sha256::digest(der)[..8])
 }
 

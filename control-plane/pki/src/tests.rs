@@ -24,19 +24,6 @@ fn config() -> PkiConfig {
 }
 
 #[test]
-fn start_without_the_service_account_key_writes_no_new_one() {
-    let dir = tempfile::tempdir().expect("directory");
-    let [key, aside] = ["sa.key", "aside"].map(|name| dir.path().join(name));
-    let first = Pki::load_or_create(dir.path(), &config()).expect("created");
-    std::fs::rename(&key, &aside).expect("moved");
-    let again = Pki::load_or_create(dir.path(), &config()).expect("loaded");
-    assert!(!key.exists());
-    std::fs::rename(&aside, &key).expect("moved back");
-    again.reload().expect("reloaded");
-    assert_eq!(first.token_keys().public_keys(), again.token_keys().public_keys());
-}
-
-#[test]
 fn key_files_are_readable_only_by_their_owner_and_survive_a_restart() {
     let dir = tempfile::tempdir().expect("directory");
     let tls = dir.path().join("tls");

@@ -6,8 +6,9 @@
 use std::io;
 use std::path::Path;
 
+/// The reason why bytes are not text.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum DecodeError {
+pub enum DecodeError {
     #[error("this is neither UTF-8 nor UTF-16")]
     UnknownEncoding,
     #[error("this is damaged UTF-16")]
@@ -28,7 +29,8 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     })
 }
 
-fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
+/// Decodes the content of a file as [`read`] does.
+pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     // As YAML tells them apart: without a mark, the first character is ASCII.
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => {

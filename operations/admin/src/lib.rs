@@ -9,6 +9,7 @@ mod credentials;
 pub mod errors;
 pub mod explain_connection;
 pub mod history;
+pub mod key_rotation;
 pub mod kubeconfig;
 pub mod kubernetes_version;
 pub mod member;

@@ -41,6 +41,12 @@ pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
     problems.0.into_iter().map(|(_, problem)| problem.to_string()).collect()
 }
 
+/// Returns whether the master that the kubeconfig names says that it is ready.
+pub async fn is_ready(cluster: &ClusterAccess) -> bool {
+    let ask = async { masters::readyz(&cluster.client().await?).await };
+    matches!(tokio::time::timeout(TIMEOUT, ask).await, Ok(Ok(readyz)) if readyz.is_ready)
+}
+
 /// The problems that `xebec status` has found, each with its subject, such as a machine. It is a set because two sources may report the
 /// same problem.
 #[derive(Default)]

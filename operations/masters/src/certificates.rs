@@ -2,7 +2,7 @@
 //! this master's own certificates. The API is meant for administrators, so no default role names its path.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::SystemTime;
 
 use api_machinery::{Reason, Status};
@@ -11,18 +11,15 @@ use dyn_async::dyn_async;
 use http::Method;
 use jiff::Timestamp;
 use pki::{Pki, Rotated, RotationError, RotationStep, rotate};
-use raft_store::Store;
 use serde_json::{Value, json};
 
-use super::stored_keys;
+use super::keys::{Current, Keys};
 
 pub const PATH: &str = "/xebec/certificates";
 
 /// The handler of `/xebec/certificates`, which lists and rotates this master's CAs and keys and reissues its certificates.
 pub struct CertificatesApi {
-    pub store: Store,
-    /// The path of `DATA_DIR/server`.
-    pub server: PathBuf,
+    pub keys: Keys,
     pub pki: Pki,
 }
 
@@ -64,20 +61,23 @@ impl Extension for CertificatesApi {
 impl CertificatesApi {
     fn status(&self) -> Result<Value, Status> {
         let mut status = serde_json::to_value(self.pki.rotation()).map_err(Status::internal_error)?;
-        let files = expiries(&self.server).into_iter();
+        let files = expiries(self.keys.server()).into_iter();
         status["files"] = files.map(|(name, end)| json!({"name": name, "notAfter": end.as_second()})).collect();
         Ok(status)
     }
 
     async fn rotate(&self, what: Rotated, step: RotationStep) -> Result<Value, Status> {
-        let mut reloads = self.pki.reloads();
-        reloads.mark_unchanged();
-        let change = |files: &_| rotate(files, what, step, SystemTime::now());
-        let changed = stored_keys::replace(&self.store, &self.server, change).await;
-        changed.map_err(|error| Status::service_unavailable(format!("{error:#}")))?.map_err(refused)?;
+        let unavailable = |error| Status::service_unavailable(format!("{error:#}"));
+        loop {
+            let Current { mut keys, revision, .. } = self.keys.settled().await.map_err(unavailable)?;
+            keys.bundle.set_rotated(&rotate(&keys.bundle.rotated(), what, step, SystemTime::now()).map_err(refused)?);
+            if self.keys.put(&keys, revision, None).await.map_err(unavailable)? {
+                break;
+            }
+        }
         tracing::info!(?what, ?step, "rotated the cluster's CA or service-account key");
         // This master applies the change as all do; the response shows the state after it.
-        let _ = reloads.changed().await;
+        self.keys.current().await.map_err(unavailable)?;
         self.status()
     }
 }

@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
-use api_server::{ENCRYPTION_KEY_FILE, Entry, Revision, decrypt_entries};
+use api_server::{Entry, Revision, decrypt_entries};
 use cluster_settings::ClusterSettings;
 use raft_store::{KeyRange, StoppedMember};
 
-use crate::{reset, settings, stored_keys};
+use crate::{keys, reset, settings};
 
 pub struct Contents {
     pub revision: Revision,
@@ -25,13 +25,9 @@ impl Contents {
         raft_store::restore(snapshot, &reset::only_member(&store))
             .map_err(|error| anyhow!(health::describe(&error)))?;
         let member = StoppedMember::open(&store)?;
-        let bundle = member.get(stored_keys::KEY)?;
-        ensure!(bundle.is_some(), "it is no snapshot of a master: {}", stored_keys::NO_KEYS);
-        if let Some(token) = token {
-            stored_keys::bundle_of(&member, &token.parse()?)?.add_root_keys(scratch)?;
-        }
-        let root_key = token.map(|_| scratch.join(ENCRYPTION_KEY_FILE));
-        let objects = objects(&member, root_key.as_deref())?;
+        ensure!(member.get(&keys::KEY)?.is_some(), "it is no snapshot of a master: {}", keys::NO_KEYS);
+        let keys = token.map(|token| keys::Snapshot::open(&member, None, Some(&token.parse()?))).transpose()?;
+        let objects = objects(&member, keys.as_ref().map(keys::Snapshot::bundle))?;
         let record = member.get(&settings::KEY)?.map(|json| serde_json::from_slice::<settings::Record>(&json));
         Ok(Self {
             revision: member.revision().unsigned_abs(),
@@ -41,9 +37,8 @@ impl Contents {
     }
 }
 
-/// Reads the Kubernetes objects from the data of a stopped store member. Secrets are left out unless `root_key` gives the file with the
-/// root encryption key.
-pub(crate) fn objects(member: &StoppedMember, root_key: Option<&Path>) -> Result<Vec<Entry>> {
+/// Reads the Kubernetes objects from the data of a stopped store member. Without `keys`, Secrets are left out.
+pub(crate) fn objects(member: &StoppedMember, keys: Option<&keys::Bundle>) -> Result<Vec<Entry>> {
     let stored = member.range(KeyRange::prefix("/"))?;
     let mut objects = Vec::from_iter(stored.into_iter().map(|kv| Entry {
         key: kv.key,
@@ -52,7 +47,7 @@ pub(crate) fn objects(member: &StoppedMember, root_key: Option<&Path>) -> Result
         mod_revision: kv.mod_revision.unsigned_abs(),
         lease: 0,
     }));
-    decrypt_entries(&mut objects, root_key)?;
+    decrypt_entries(&mut objects, keys.map(|keys| keys.root_keys().join("\n")).as_deref())?;
     objects.retain(|entry| entry.key.starts_with(b"/registry/"));
     Ok(objects)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use raft_store::{DeleteRangeRequest, KeyRange, RangeRequest, Store};
 
 use crate::join_token::{NAME_PREFIX, NAMESPACE};
-use crate::known_keys::Known;
+use crate::known_tokens::Known;
 
 /// Returns the store's keys of the Secrets of all bootstrap tokens.
 pub fn range() -> KeyRange {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use api_server::{ENCRYPTION_KEY_FILE, Entry, Revision};
+use api_server::{Entry, Revision};
 use raft_store::StoppedMember;
 
 use crate::contents::objects;
@@ -54,8 +54,8 @@ impl Diff {
         staging::copy(old_data, &old).with_context(|| format!("cannot copy {name}"))?;
         let member = StoppedMember::open_accepting_loss(&old).with_context(|| format!("cannot read {name}"))?;
         raft_store::restore(snapshot, &reset::only_member(&current))?;
-        let root_key = server.join(ENCRYPTION_KEY_FILE);
-        let read = |member: &StoppedMember| objects(member, Some(&root_key));
+        let keys = crate::keys::bundle_on(server)?;
+        let read = |member: &StoppedMember| objects(member, Some(&keys));
         let current = read(&StoppedMember::open(&current)?)?;
         Ok(Self {
             differences: compare(read(&member)?, member.revision().unsigned_abs(), current),

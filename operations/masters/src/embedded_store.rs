@@ -5,7 +5,6 @@
 mod essential;
 mod renewal;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use api_server::{
@@ -18,20 +17,17 @@ use raft_store as store;
 use tokio::sync::watch;
 
 use crate::Versions;
-use crate::stored_keys::keep_bundle;
 use essential::is_essential;
 
 /// A member of the embedded store as the control plane's datastore.
 pub struct EmbeddedStore {
     store: store::Store,
     applied: watch::Receiver<Revision>,
-    /// The path of `DATA_DIR/server`.
-    server: PathBuf,
     versions: Versions,
 }
 
 impl EmbeddedStore {
-    pub fn new(store: store::Store, server: PathBuf, versions: Versions) -> Self {
+    pub fn new(store: store::Store, versions: Versions) -> Self {
         let mut source = store.applied();
         let (sender, applied) = watch::channel(revision(*source.borrow_and_update()));
         tokio::spawn(async move {
@@ -41,7 +37,7 @@ impl EmbeddedStore {
                 }
             }
         });
-        Self { store, applied, server, versions }
+        Self { store, applied, versions }
     }
 
     /// Returns whether this member has applied revision `at`. A revision never changes, so the member can then read it without a round trip
@@ -292,11 +288,6 @@ impl Store for EmbeddedStore {
 
     async fn compact(&self, at: Revision) -> Result<(), StoreError> {
         self.store.compact(to_signed(at), false).await.map(drop).map_err(error)
-    }
-
-    async fn keep_root_keys(&self) -> Result<(), StoreError> {
-        let kept = keep_bundle(&self.store, &self.server).await;
-        kept.map_err(|error| StoreError::Unavailable(format!("{error:#}")))
     }
 
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError> {

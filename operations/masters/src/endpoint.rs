@@ -18,10 +18,9 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::admission::{self, Admission};
-use super::bundle::Bundle;
 use super::join::{DryRun, JoinRequest, JoinResponse};
 use super::member::peer_url;
-use super::{CertificatesApi, PATH, encryption, kubernetes_version, node_name, settings, witness};
+use super::{CertificatesApi, PATH, keys, kubernetes_version, node_name, settings, witness};
 use crate::backups;
 use crate::redundancy::Redundancy;
 
@@ -36,6 +35,7 @@ pub struct Masters {
     /// The path of `DATA_DIR/server`.
     pub server: PathBuf,
     pub pki: pki::Pki,
+    pub keys: keys::Keys,
     pub living: LivingMasters,
     pub versions: super::Versions,
     /// A function that returns a digest of each security setting that must be the same on all masters, keyed by the setting's flag.
@@ -77,11 +77,11 @@ impl Extension for Masters {
 }
 
 impl Masters {
-    /// Returns the API server extensions of a master: this handler of `/xebec/masters`, and the handlers for certificates, settings and the
+    /// Returns the API server extensions of a master: this handler of `/xebec/masters`, and the handlers for keys, certificates, settings and the
     /// Kubernetes version.
     pub fn into_extensions(self, current: settings::Current, interface: Option<String>) -> Vec<Arc<dyn Extension>> {
         let store = self.store.clone();
-        let certificates = CertificatesApi { store: store.clone(), server: self.server.clone(), pki: self.pki.clone() };
+        let certificates = CertificatesApi { keys: self.keys.clone(), pki: self.pki.clone() };
         let versions = self.versions.clone();
         let kubernetes = kubernetes_version::Api {
             store: store.clone(),
@@ -90,6 +90,7 @@ impl Masters {
             living: self.living.clone(),
         };
         vec![
+            Arc::new(keys::rotation::Api::new(self.keys.clone())),
             Arc::new(self),
             Arc::new(certificates),
             Arc::new(kubernetes),
@@ -170,9 +171,11 @@ impl Masters {
         let master: JoinRequest =
             serde_json::from_slice(&request.body).map_err(|error| Status::bad_request(error.to_string()))?;
         admission::check_master(&self.store, &self.server, &master, node_key).await?;
+        let unavailable = |error| Status::service_unavailable(format!("{error:#}"));
+        self.keys.settled().await.map_err(unavailable)?;
         let members = self.add(&master.name, &master.peer_url, false).await?;
-        let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
-        let encrypted = encryption::encrypt(&secret, &bundle.to_json()).map_err(Status::internal_error)?;
+        // Only now, because a rotation of the server token does not begin while a master joins.
+        let encrypted = self.keys.encrypted_for_join(&secret).await.map_err(unavailable)?;
         tracing::info!(name = master.name, peer_url = master.peer_url, "an additional master is joining");
         super::warn_about_two(&self.store);
         let response = JoinResponse { encrypted: hex::encode(encrypted), members: peer_urls(members) };

@@ -57,6 +57,8 @@ enum Response {
     OtherCluster = 2,
     BadSignature = 3,
     TryAgain = 4,
+    /// The master runs a test copy, which may exist beside the cluster.
+    Copy = 5,
 }
 
 impl Fenced {
@@ -86,7 +88,7 @@ impl Fenced {
             return Response::BadSignature;
         };
         if !notice.ends(*cluster) {
-            return Response::OtherCluster;
+            return if crate::copy::is_copy(server) { Response::Copy } else { Response::OtherCluster };
         }
         let saved = atomic_file::write_private(&server.join(FILE), notice.to_json());
         self.notice.send_replace(Some(notice));

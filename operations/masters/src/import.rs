@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use api_server::{ENCRYPTION_KEY_FILE, InitialKeys};
+use api_server::{ENCRYPTION_KEY_FILE, InitialKeys, new_root_key};
 use bytes::Bytes;
 use cluster_settings::ClusterSettings;
 use file_util::atomic_file::write_private;
@@ -33,7 +33,7 @@ pub fn import(
     let stage = || {
         let staging = Staging::begin(&server)?;
         ensure!(
-            [STORE, "tls"].iter().all(|name| !server.join(name).exists()),
+            [STORE, "tls", crate::keys::SAVED].iter().all(|name| !server.join(name).exists()),
             "{} holds a master already: move it away, or choose another --data-dir",
             server.display()
         );
@@ -49,7 +49,9 @@ pub fn import(
 }
 
 fn fill(new: &Path, old_revision: i64, copy: impl FnOnce(&mut Put<'_>) -> Result<ClusterSettings>) -> Result<()> {
-    let (keys, ring) = InitialKeys::create(&new.join(ENCRYPTION_KEY_FILE))?;
+    let root_key = new_root_key(&[]) + "\n";
+    write_private(&new.join(ENCRYPTION_KEY_FILE), &root_key)?;
+    let (keys, ring) = InitialKeys::create(&root_key)?;
     // Clients may have seen later revisions than the source has.
     let mut revision = next_revision(old_revision, Timestamp::now());
     raft_store::restore_with(&only_member(&new.join(STORE)), 0, |loader| {

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use file_util::atomic_file::write_private;
-use pki::CA_RETIRED;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};
 
-use super::bundle::{Bundle, knows_ca, read_rotated};
 use super::join_client::{MASTER, ask};
 use super::member::{Member, peer_url};
-use super::{encryption, rejoin, reset, server_token, staging, stored_keys};
+use super::reset::restore;
+use super::{keys, peers, rejoin, staging};
 use crate::Options;
 use crate::join_token::{JoinToken, Token};
+use crate::known_tokens::Known;
 use crate::kubernetes_version::JOINING_VERSION;
 use crate::settings::LastStart;
 
@@ -83,30 +83,27 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     }
 
     let has_store = server.join("store/store.json").exists();
-    if has_store && !server.join("tls/ca.crt").exists() {
-        let token = token.as_ref().with_context(|| {
-            format!(
-                "{} has a store, but not its keys: they are in the store, encrypted with the server token, so pass that with \
-                 --token (it was in DATA_DIR/server/token)",
-                server.display()
-            )
-        })?;
-        stored_keys::recover(server, token)?;
-    }
-    if has_store {
-        super::bundle::check_authorities(server)?;
-        stored_keys::recover_authorities(server)?;
-    }
-    let (directory, own) = (server.to_owned(), member.to_store_member());
-    tokio::task::spawn_blocking(move || reset::adopt_restored(&directory, own)).await??;
-    match decide(options, server, token, has_store)? {
-        Start::Open(bootstrap) => Ok(bootstrap),
+    match decide(options, server, token.clone(), has_store)? {
+        Start::Open(Bootstrap::Alone) if !has_store => Ok(Bootstrap::Alone),
+        Start::Open(bootstrap) => {
+            let (server, own) = (server.to_owned(), member.to_store_member());
+            tokio::task::spawn_blocking(move || prepare_store(&server, own, token.as_ref())).await??;
+            Ok(bootstrap)
+        }
         Start::Join(first, token) => {
             LastStart::Joined.write(server)?;
-            let joined = join(options, &first, &token, server, member).await?;
+            let joined = join(options, &first, &token, server, server, member).await?;
+            keys::Decision::complete(server)?;
             Ok(joined.bootstrap())
         }
     }
+}
+
+/// Makes the key files whole, and completes a restore.
+fn prepare_store(server: &Path, own: raft_store::Member, token: Option<&Token>) -> Result<()> {
+    let restored = restore::open_pending(server)?;
+    keys::prepare_start(server, restored.as_ref(), token)?;
+    restored.map_or(Ok(()), |restored| restore::complete(server, restored, own))
 }
 
 /// What a master does when it starts: open its own store, or first join an existing cluster.
@@ -132,6 +129,7 @@ pub(crate) fn decide(options: &Options, server: &Path, token: Option<Token>, has
             bail!("this master's join was interrupted: pass --join and --token again, or remove {}", server.display())
         }
         (false, None, None) => {
+            peers::refuse_second_cluster(server)?;
             if let Some(Token::Generated(_)) = token {
                 bail!("--token needs --join: add --join https://MASTER:6443");
             }
@@ -175,15 +173,13 @@ impl Joined {
 
 /// Rejects a data directory that belongs to a different cluster than the token does, and leaves it unchanged.
 pub(crate) fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
-    let read = |name: &str| std::fs::read_to_string(server.join("tls").join(name));
-    let Ok(ca) = read("ca.crt") else {
+    // Tokens that are kept forever name the cluster by the CA that it had then.
+    let hashes = keys::bundle_on(server).map(|keys| keys.ca_hashes()).unwrap_or_default();
+    let Some(found) = hashes.first() else {
         return Ok(());
     };
-    let found = node::pem_key_hash(ca.as_bytes())?;
-    // Tokens that are kept forever name the cluster by the CA that it had then.
-    let all = ca + &read(CA_RETIRED).unwrap_or_default();
     ensure!(
-        knows_ca(&all, &token.ca_hash),
+        hashes.contains(&token.ca_hash),
         "{} belongs to another cluster than the token: its CA has the hash {}, the token says {}; use another --data-dir, or \
          move this one away",
         server.display(),
@@ -193,8 +189,15 @@ pub(crate) fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     Ok(())
 }
 
-/// Joins the cluster through the master at the URL `first`, and writes the cluster's files into the directory `server`.
-pub async fn join(options: &Options, first: &str, token: &Token, server: &Path, member: &Member<'_>) -> Result<Joined> {
+/// Joins the cluster through the master at the URL `first`. The cluster's files go into `folder`, which is `server` or its staging directory.
+pub async fn join(
+    options: &Options,
+    first: &str,
+    token: &Token,
+    server: &Path,
+    folder: &Path,
+    member: &Member<'_>,
+) -> Result<Joined> {
     check_peer_port(member.peer_port)?;
     let first = first.trim_end_matches('/');
     let url = peer_url(member.advertise_address, member.peer_port);
@@ -203,28 +206,19 @@ pub async fn join(options: &Options, first: &str, token: &Token, server: &Path, 
     let node_key = node_key.transpose()?.map(|key| key.public());
     let (response, token): (JoinResponse, _) = ask(&MASTER, first, token, &request, node_key, member.health).await?;
     let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;
-    let bundle = Bundle::from_json(&encryption::decrypt(&token.bootstrap.secret, &encrypted)?)?;
-    ensure!(bundle.had_ca(&token.ca_hash)?, "{first} returned the keys of another cluster");
+    let keys =
+        keys::for_join(server, &encrypted, &token).with_context(|| format!("cannot use the response of {first}"))?;
     let mut joined = Joined { complete: false, members: response.members };
-    joined.write(server)?;
-    move_other_keys_aside(server, &bundle)?;
-    bundle.write(server)?;
+    joined.write(folder)?;
+    // Revisions can be compared only with those of a successor of this master's cluster.
+    if server.join(crate::fencing::FILE).exists() {
+        Known::keep_if_valid(server, &keys)?;
+    } else {
+        Known::forget(server)?;
+    }
+    keys.commit(server, folder)?;
     joined.complete = true;
-    joined.write(server)?;
+    joined.write(folder)?;
     tracing::info!(cluster = first, "joining as an additional master");
     Ok(joined)
-}
-
-/// Moves the keys in `server` to `replaced/` if they differ from those in `bundle`, so that a join overwrites none. A master has such keys
-/// if it has lost its store.
-fn move_other_keys_aside(server: &Path, bundle: &Bundle) -> Result<()> {
-    let held = read_rotated(server)?;
-    if held.is_empty() || held == bundle.rotated()? {
-        return Ok(());
-    }
-    let names = ["tls", api_server::ENCRYPTION_KEY_FILE, server_token::FILE];
-    if let Some(aside) = staging::Staging::begin(server)?.commit(&names)? {
-        tracing::info!(folder = %aside.display(), "moved this master's former keys aside");
-    }
-    Ok(())
 }

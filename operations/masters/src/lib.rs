@@ -6,8 +6,8 @@
 //! typed errors. Procedures such as a join or a restore only report to an operator which step failed, as an `anyhow` chain.
 //!
 //! A new master verifies the cluster by the CA hash in its token, and calls `POST /xebec/masters`. It receives the files that all masters
-//! share (`bundle`), encrypted with the token's secret. Its store member starts as a learner, and votes once it has caught up. The store
-//! holds the same files, encrypted with the server token (`stored_keys`), and a CA rotation replaces them there (`certificates`, ADR 0033).
+//! share, encrypted with the token's secret. Its store member starts as a learner, and votes once it has caught up. The store holds the same
+//! files, encrypted with the server token, and every rotation replaces them there (`keys`, ADR 0162).
 //!
 //! Each master keeps a heartbeat key under a lease (`heartbeat`). From these keys, the leader writes the endpoints of the Service
 //! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former masters. A
@@ -17,7 +17,6 @@ mod admission;
 mod alarms;
 pub mod api_vip;
 pub mod backups;
-mod bundle;
 mod ca_expiry;
 mod certificates;
 mod contents;
@@ -39,7 +38,8 @@ mod join_client;
 pub mod join_token;
 mod journal;
 mod json_key;
-mod known_keys;
+pub mod keys;
+mod known_tokens;
 pub mod kubernetes_version;
 mod leadership;
 mod member;
@@ -53,17 +53,14 @@ pub mod quorum;
 pub mod redundancy;
 mod rejoin;
 mod reset;
-mod server_token;
 pub mod settings;
 mod staging;
-mod stored_keys;
 mod unstarted;
 pub mod version;
 mod versions;
 pub mod witness;
 
 pub use alarms::clear_obsolete as clear_obsolete_alarms;
-pub use bundle::complete as complete_take_over;
 pub use ca_expiry::monitor as monitor_ca_expiry;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use contents::Contents;
@@ -81,9 +78,8 @@ pub use member::{Member, Timers, cannot_start, ended, failed_start, open, reset,
 pub use options::Options;
 pub use peers::has_recorded_peers;
 pub use rejoin::{is_requested as is_rejoin_requested, request as request_rejoin};
-pub use reset::{Restore, lacks_shared_ca, reset as reset_store};
-pub use server_token::monitor as monitor_server_token;
-pub use stored_keys::{adopt, keep_watching as watch_keys};
+pub use reset::restore::Restore;
+pub use reset::{Assurance, Recovered, reset as reset_store};
 pub use versions::Versions;
 
 /// The path under which masters join, are listed and removed.

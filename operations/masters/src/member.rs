@@ -123,9 +123,6 @@ pub(super) fn peer_tls(tls: &StoreTls) -> PeerTls {
 
 /// Opens the store member in the directory `server`, with mutual TLS between members.
 pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap: Bootstrap) -> Result<Store> {
-    if bootstrap == Bootstrap::Alone {
-        peers::refuse_second_cluster(server)?;
-    }
     let mut config = Config::new(server.join("store"));
     config.name = member.name.to_owned();
     config.bootstrap = bootstrap;
@@ -201,11 +198,14 @@ fn log_new_address(store: &Store, now: &[String]) {
 /// Implements `xebec server --cluster-reset`.
 pub async fn reset(server: &Path) -> Result<()> {
     let server = server.to_owned();
-    let aside = tokio::task::spawn_blocking(move || super::reset::reset(&server, false))
+    let recovered = tokio::task::spawn_blocking(move || super::reset::reset(&server, super::Assurance::default()))
         .await?
         .context("--cluster-reset, which is `xebec cluster reset` without its flags")?;
+    if let Some(super::Recovered { aside, others }) = recovered {
+        others.to_string().lines().for_each(|line| tracing::info!("{line}"));
+        aside.iter().for_each(|aside| tracing::info!(folder = %aside.display(), "kept a copy of the old data"));
+    }
     tracing::info!(
-        old_data = %aside.display(),
         "this master is a cluster of one now: start it again without --cluster-reset, then run `xebec cluster rejoin` on the others"
     );
     Ok(())

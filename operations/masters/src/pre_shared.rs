@@ -12,6 +12,8 @@ mod spake2;
 
 use std::collections::BTreeSet;
 
+use aws_lc_rs::hmac;
+
 pub use api::{Api, Issuer};
 pub use client::{ExchangeError, check, exchange};
 pub use handshake::Scope;
@@ -29,6 +31,18 @@ const STRONG_DISTINCT_CHARACTERS: usize = 8;
 pub struct PreSharedToken(pub(crate) String);
 
 impl PreSharedToken {
+    /// Returns the token that a rotation to `server_token` gives `scope`. It is derived, so that it is in no request or response, which an
+    /// audit log could keep.
+    pub fn after_rotation(server_token: &crate::join_token::JoinToken, scope: Scope) -> Self {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, server_token.to_string().as_bytes());
+        let purpose = if scope == Scope::Server { "pre-shared token" } else { "pre-shared agent token" };
+        Self(hex::encode(&hmac::sign(&key, purpose.as_bytes()).as_ref()[..16]))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// Returns a warning if the token is obviously weak: it is short, or has few distinct characters. `None` does not prove that the token
     /// is strong.
     pub fn weakness(&self) -> Option<&'static str> {

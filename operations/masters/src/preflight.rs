@@ -3,13 +3,12 @@
 mod applicant;
 
 use anyhow::Result;
-use raft_store::Bootstrap;
 
 pub use applicant::{Applicant, Verdict};
 
 use crate::join::{self, Start};
 use crate::join_token::Token;
-use crate::{Options, peers, rejoin, staging};
+use crate::{Options, rejoin, staging};
 
 /// Returns whether a master that started now would find no store in its data directory. Returns false if the current user cannot read
 /// enough to tell, and while a restore or rejoin is under way.
@@ -34,7 +33,6 @@ pub fn check_start(options: &Options, peer_port: u16) -> Result<()> {
         return Ok(());
     }
     match join::decide(options, &server, token, false)? {
-        Start::Open(Bootstrap::Alone) => Ok(peers::refuse_second_cluster(&server)?),
         Start::Open(_) => Ok(()),
         Start::Join(..) => join::check_peer_port(peer_port),
     }

@@ -8,13 +8,11 @@ use anyhow::{Context, Result};
 use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use super::bundle::Bundle;
 use super::join::{self, Joined};
-use super::known_keys::Known;
 use super::member::Member;
 use super::reset::STORE;
 use super::staging::{self, Staging};
-use super::{fencing, server_token};
+use super::{fencing, keys};
 use crate::Options;
 use crate::data_dir::DATA_DIR;
 use crate::join_token::JoinToken;
@@ -62,35 +60,15 @@ pub async fn carry_out(options: &Options, server: &Path, member: &Member<'_>) ->
     let joined = async {
         let Request { url, token } = serde_json::from_slice(&request)?;
         let staging = Staging::begin(server)?;
-        let joined = join::join(options, &url, &token.parse()?, &staging.path(), member).await?;
+        let joined = join::join(options, &url, &token.parse()?, server, &staging.path(), member).await?;
         LastStart::Joined.write(&staging.path())?;
-        // A master whose own files are damaged must be able to rejoin.
-        if let Err(error) = keep_revocations(server, &staging.path()) {
-            tracing::warn!(error = format!("{error:#}"), "cannot compare this master's keys with the cluster's");
-        }
         anyhow::Ok((staging, joined))
     };
     let joined = joined.await.or_else(|error| cancel(server).and(Err(error)));
     let (staging, joined) = joined.context("this master did not rejoin, and its data is unchanged")?;
-    if let Some(aside) = staging.commit(&[STORE, fencing::FILE, FILE])? {
+    if let Some(aside) = staging.commit(&[STORE, fencing::FILE, keys::rotation::FILE, FILE])? {
         tracing::info!(folder = %aside.display(), "moved this master's old data aside");
     }
+    keys::Decision::complete(server)?;
     Ok(Some(joined))
-}
-
-/// Carries what the master in `server` knows to be revoked into the files that it has `received`. The master that was restored or reset may
-/// have missed a revocation, which this one then repeats at its start.
-fn keep_revocations(server: &Path, received: &Path) -> Result<()> {
-    if server_token::read(server)? != server_token::read(received)? {
-        return Ok(());
-    }
-    // Revisions can be compared only with those of a successor of this master's cluster.
-    if server.join(fencing::FILE).exists() {
-        Known { bundle_revision: 0, ..Known::read(server) }.write(received)?;
-    }
-    let (own, cluster) = (Bundle::read(server)?, Bundle::read(received)?);
-    if own.is_complete() && cluster.precedes_keys_of(server)? {
-        cluster.with_keys_of(own, server)?.write_rotated(received)?;
-    }
-    Ok(())
 }

@@ -19,7 +19,7 @@ use features::KubernetesVersion;
 use file_util::atomic_file::write_private;
 use health::Check;
 use jiff::Timestamp;
-use raft_store::{Error, KeyRange, RangeRequest, Store, WatchRequest};
+use raft_store::{Error, KeyRange, Store, WatchRequest};
 use tokio::sync::watch;
 
 use super::Versions;
@@ -181,11 +181,7 @@ pub async fn decide(
 /// The cluster exists if the store holds the cluster's keys. The first start of a new cluster saves the settings file before it stores the
 /// keys, so a new cluster never has the keys without the file.
 async fn is_of_an_older_master(store: &Store) -> Result<bool> {
-    let request = RangeRequest {
-        range: KeyRange::single(Bytes::from_static(crate::stored_keys::KEY)),
-        ..RangeRequest::default()
-    };
-    Ok(!store.range(request).await?.kvs.is_empty())
+    Ok(crate::keys::is_stored(store).await?)
 }
 
 /// Rejects a change of feature gates between `before` and `record` if some master is too old to honor it, or if one of `masters` could not

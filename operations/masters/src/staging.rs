@@ -216,6 +216,15 @@ pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     Ok(aside)
 }
 
+/// Copies those of the files `names` that exist in `server` into a new directory below `replaced`, and returns that if there were any.
+pub fn keep_copies(server: &Path, names: &[&str]) -> Result<Option<PathBuf>> {
+    let aside = server.join(unused_aside(server, &[]));
+    for name in names.iter().filter(|name| server.join(name).is_file()) {
+        write_private(&aside.join(name), fs::read(server.join(name))?)?;
+    }
+    Ok(aside.exists().then_some(aside))
+}
+
 /// Recursively copies a store's data directory from `from` to `to`, without the old data in its `lost+found`, and syncs the copy to disk.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     private_folder(to)?;

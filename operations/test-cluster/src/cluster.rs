@@ -182,6 +182,7 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
     Ok(ControlPlaneConfig {
         directory: directory.join("server"),
         listen: listeners.first().context("the API has no socket")?.local_addr()?,
+        root_keys: None,
         test: Some(TestConfig { listeners, is_api_only: options.is_api_only }),
         component_ports: Vec::new(),
         own_ports: Vec::new(),

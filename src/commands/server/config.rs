@@ -54,6 +54,8 @@ pub(super) fn control_plane_config(
         directory: args.data_dir.join("server"),
         listen: address::listen(args, resolved.own_address),
         test: None,
+        // They are known once the store has a quorum.
+        root_keys: None,
         component_ports: args.metrics.ports(),
         own_ports: vec![
             args.store_peer_port,

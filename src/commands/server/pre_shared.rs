@@ -7,22 +7,21 @@ use api_server::{Extension, TASK_FIX};
 use control_plane::ControlPlane;
 use health::Health;
 use masters::Options;
+use masters::keys::Keys;
 use masters::pre_shared::{Api, Issuer, adopt_flags};
 use pki::Pki;
-use raft_store::Store;
 
 use super::Lifetime;
 
 /// Stores the pre-shared tokens that are given in flags, and registers the API that exchanges them for join tokens. It runs before the API
 /// server serves requests, because a joining machine gives up if it is told that the cluster has no pre-shared token.
 pub(super) async fn prepare(
-    store: &Store,
+    keys: &Keys,
     options: &Options,
     extensions: &mut Vec<Arc<dyn Extension>>,
 ) -> Result<Issuer> {
-    let server = options.data_dir.join("server");
-    adopt_flags(store, &server, options).await?;
-    let (api, issuer) = Api::new(store.clone(), server);
+    adopt_flags(keys, options).await?;
+    let (api, issuer) = Api::new(keys.clone());
     extensions.push(Arc::new(api));
     Ok(issuer)
 }

@@ -3,11 +3,14 @@
 
 mod agents;
 mod full_disks;
+pub(crate) mod key_files;
 mod lost_writes;
 mod masters;
 mod network;
 mod ordinary_pods;
 mod restore;
 mod revoked;
+mod rotations;
 mod runtime;
+mod succession;
 mod two_faults;

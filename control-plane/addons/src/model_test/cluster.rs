@@ -49,7 +49,7 @@ impl Cluster {
             listen: None,
             tls: None,
             kubelet_tls: None,
-            encryption_key: None,
+            root_keys: None,
             audit: None,
             settings: Settings {
                 inflight: Default::default(),

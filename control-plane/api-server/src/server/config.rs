@@ -3,7 +3,6 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/config.go`.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use admission::{Admission, ObjectInterfaces};
@@ -51,8 +50,8 @@ pub struct Config {
     /// The TLS configuration for connections to node agents. With `None`, `logs` and `exec` are rejected.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
     pub settings: Settings,
-    /// The file of the root key that encrypts Secrets in the store. With `None`, they are stored as plaintext (for tests).
-    pub encryption_key: Option<PathBuf>,
+    /// The root keys that encrypt Secrets in the store. With `None`, they are stored as plaintext (for tests).
+    pub root_keys: Option<Arc<dyn crate::RootKeys>>,
     /// The configuration of the audit log. `None` disables audit logging.
     pub audit: Option<AuditConfig>,
     /// The documents that are served to everybody, each with its URL path. They are the OpenID discovery documents.

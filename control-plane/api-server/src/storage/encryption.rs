@@ -2,7 +2,7 @@
 //!
 //! [`EncryptedStore`] sits between the API server and its store. It encrypts the values of the kinds in [`ENCRYPTED_PREFIXES`] when they
 //! are written and decrypts them when they are read. The values of all other keys pass through unchanged. The data keys, which encrypt the
-//! values, are themselves in the store, encrypted under the root key, which is a file on every master. So all masters have the same data
+//! values, are themselves in the store, encrypted under the root key, which every master has. So all masters have the same data
 //! keys at the same revision, and a change of the data keys is one transaction. This module does not depend on API requests.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/value`.
@@ -16,13 +16,12 @@ mod root;
 mod rotation;
 mod transformer;
 
-use std::path::PathBuf;
-
 use crate::storage::store::StoreError;
 
 pub(crate) use encrypted_store::EncryptedStore;
 pub use initial_keys::InitialKeys;
-pub use offline::decrypt_entries;
+pub use offline::{decrypt_entries, opens_ring};
+pub use root::{RootKeys, new_root_key, root_key_lines};
 
 /// The name of the file below `DATA_DIR/server` that holds the root encryption key. It has the mode 600, and the same content on all
 /// masters.
@@ -34,22 +33,17 @@ pub const HISTORY_SECRETS_PREFIX: &str = "/xebec-history/secrets/";
 /// The key prefixes whose values are encrypted. They cover Secrets, which is the minimum that Kubernetes recommends.
 const ENCRYPTED_PREFIXES: &[&str] = &[SECRETS_PREFIX, HISTORY_SECRETS_PREFIX];
 /// The store key under which the encrypted data keys are stored. It is outside the key range that the caches read.
-const RING_KEY: &str = "/xebec/encryption-keys";
+pub const RING_KEY: &str = "/xebec/encryption-keys";
 
 /// Why encrypted values cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptionError {
-    #[error("cannot {action} {}: {source}", path.display())]
-    File { action: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("invalid encryption key file {}: {reason}", path.display())]
-    Unusable { path: PathBuf, reason: String },
     #[error(
-        "the store's secrets are encrypted, but their root key {} is missing: copy it from another master",
-        path.display()
+        "the root key is missing, or is not NAME:BASE64 of 32 bytes: copy {ENCRYPTION_KEY_FILE} from another master"
     )]
-    RootMissing { path: PathBuf },
-    #[error("the store's secrets are encrypted under another root key than {} holds: {reason}", path.display())]
-    OtherRoot { path: PathBuf, reason: String },
+    RootUnusable,
+    #[error("the store's secrets are encrypted under another root key than {ENCRYPTION_KEY_FILE} holds: {0}")]
+    OtherRoot(String),
     #[error("failed to read the store's encryption keys: {0}")]
     Ring(String),
     #[error(transparent)]

@@ -203,10 +203,4 @@ pub trait Store: Send + Sync + 'static {
 
     /// Grants a lease of `ttl_seconds` that is never renewed. Its keys are deleted when it expires.
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError>;
-
-    /// Copies the root encryption keys from the key file into the store, so that the store's backups contain them. It is called before
-    /// anything is encrypted with those keys. The default implementation, for a store whose backups do not include the keys, does nothing.
-    async fn keep_root_keys(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
 }

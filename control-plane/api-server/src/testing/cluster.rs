@@ -85,7 +85,7 @@ impl Cluster {
             listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
             tls: None,
             kubelet_tls: Some(pki.kubelet_tls_config().expect("TLS")),
-            encryption_key: None,
+            root_keys: None,
             audit: Some(audit(directory.path())),
             settings: Settings {
                 inflight: Default::default(),

@@ -70,7 +70,7 @@ async fn start_with(features: Features, store: MemoryStore, admission: Plugins) 
         listen: Some(SocketAddr::from(([127, 0, 0, 1], 0))),
         tls: None,
         kubelet_tls: None,
-        encryption_key: None,
+        root_keys: None,
         audit: None,
         settings: Settings {
             inflight: Default::default(),

@@ -143,7 +143,7 @@ impl Cluster {
             listen: Some(([127, 0, 0, 1], 0).into()),
             tls: None,
             kubelet_tls: None,
-            encryption_key: None,
+            root_keys: None,
             audit: None,
             settings: Settings {
                 inflight: Default::default(),

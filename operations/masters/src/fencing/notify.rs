@@ -1,7 +1,6 @@
 //! Tells the former members of the cluster that a restore or reset has replaced their cluster. The notice of the last restore or reset is
 //! sent to each former member's address until that member has stopped or rejoined.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures::future::join_all;
-use health::Check;
+use health::{Check, Health};
 use pki::StoreTls;
 use raft_store::{KeyRange, PutRequest, RangeRequest, Store, Tcp};
 use tokio::time::{sleep, timeout};
@@ -23,6 +22,8 @@ use crate::reset::record::{self, Record};
 /// The interval between the fencing notices that are sent to former masters. It is short, because two former masters that restart together
 /// accept writes until they are notified.
 const PERIOD: Duration = Duration::from_secs(1);
+const OTHER_CLUSTER_FIX: &str = "keep one of the two: on each master of the other, run `xebec cluster rejoin \
+    --join https://MASTER:6443` with a master of the one that you keep";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tells the former members of the cluster that a restore or reset has happened, and keeps doing so until `stop` is cancelled. `api` is the
@@ -32,11 +33,13 @@ pub fn notify_of_reset(
     server: PathBuf,
     tls: &StoreTls,
     api: SocketAddr,
-    check: Check,
+    health: &Health,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let presenter =
-        Notifier { store: store.clone(), server, tcp: Tcp::new(peer_tls(tls)), api: format!("https://{api}") };
+    let (check, other_cluster) =
+        (health.check("reset-notice", api_server::TASK_FIX), health.check("other-cluster", OTHER_CLUSTER_FIX));
+    let (tcp, api) = (Tcp::new(peer_tls(tls)), format!("https://{api}"));
+    let presenter = Notifier { store: store.clone(), server, tcp, api, other_cluster };
     async move {
         let supervised = check.supervise(stop.clone(), || presenter.run());
         stop.run_until_cancelled(supervised).await;
@@ -48,18 +51,19 @@ struct Notifier {
     server: PathBuf,
     tcp: Tcp,
     api: String,
+    other_cluster: Check,
 }
 
 impl Notifier {
     async fn run(&self) -> Result<()> {
-        let mut warned = BTreeSet::new();
         loop {
             if let Some(record) = self.record()? {
                 if record.unaware.is_empty() {
+                    self.other_cluster.pass();
                     // Only a stopped master makes a new record.
                     return std::future::pending().await;
                 }
-                self.present(record, &mut warned).await?;
+                self.present(record).await?;
             }
             sleep(PERIOD).await;
         }
@@ -82,7 +86,7 @@ impl Notifier {
         Ok(record.filter(|record| record.cluster == self.store.status().cluster_id))
     }
 
-    async fn present(&self, mut record: Record, warned: &mut BTreeSet<String>) -> Result<()> {
+    async fn present(&self, mut record: Record) -> Result<()> {
         let signed = Key::read(&self.server)?.sign(&Notice {
             cluster: record.cluster,
             replaces: record.replaces.clone(),
@@ -97,6 +101,7 @@ impl Notifier {
         let urls = Vec::from_iter(record.unaware.clone());
         let shown = urls.iter();
         let shown = shown.map(|url| timeout(RESPONSE_TIMEOUT, peer_port::show(&self.tcp, url, &signed)));
+        let mut others = Vec::new();
         for (url, response) in urls.iter().zip(join_all(shown).await) {
             let is_joining = members.iter().any(|member| member.peer_urls.contains(url));
             match response {
@@ -107,15 +112,15 @@ impl Notifier {
                     );
                     record.unaware.remove(url);
                 }
-                Ok(Ok(byte)) if byte == Response::OtherCluster as u8 && !is_joining && warned.insert(url.clone()) => {
-                    tracing::warn!(
-                        url,
-                        "a master of another cluster with the same CA runs at a former member's address: stop it, or run `xebec cluster rejoin --join URL` there"
-                    );
+                Ok(Ok(byte)) if byte == Response::OtherCluster as u8 && !is_joining => {
+                    others.push(format!(
+                        "another cluster with the same CA runs at {url}, the address of a former master"
+                    ));
                 }
                 _ => {}
             }
         }
+        self.other_cluster.record_causes(others);
         if record.unaware.len() < before {
             self.save(&record).await;
         }

@@ -1,7 +1,6 @@
 //! A master's side of the pre-shared token exchange, and the routes by which administrators change the tokens.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use api_client::Client;
@@ -21,8 +20,9 @@ use super::record::{KEY, Record};
 use super::spake2::{Message, Side};
 use super::{EXCHANGE, PATH, PreSharedToken};
 use crate::join_token::{BootstrapToken, JoinToken, NAMESPACE, Role};
+use crate::json_key;
+use crate::keys::Keys;
 use crate::preflight::{Applicant, Verdict};
-use crate::{json_key, server_token};
 
 /// The maximum number of unfinished token exchanges. A further exchange evicts the oldest.
 const MAX_SESSIONS: usize = 4096;
@@ -54,8 +54,7 @@ struct Attempt {
 /// The handler of the requests to [`PATH`], with which a machine exchanges a pre-shared token for a join token.
 pub struct Api {
     store: Store,
-    /// The path of `DATA_DIR/server`.
-    server: PathBuf,
+    keys: Keys,
     /// A cache of the decrypted tokens, with the revision of their record, because decryption is slow by design.
     tokens: Mutex<(i64, BTreeMap<Scope, PreSharedToken>)>,
     sessions: Mutex<VecDeque<Session>>,
@@ -91,9 +90,10 @@ impl Extension for Api {
 
 impl Api {
     /// Creates the handler of pre-shared token exchanges, and its [`Issuer`]. The caller must run the issuer, or no exchange will finish.
-    pub fn new(store: Store, server: PathBuf) -> (Self, Issuer) {
+    pub fn new(keys: Keys) -> (Self, Issuer) {
         let (attempts, queue) = mpsc::channel(MAX_QUEUED);
-        let api = Self { store, server, tokens: Mutex::default(), sessions: Mutex::default(), attempts };
+        let api =
+            Self { store: keys.store().clone(), keys, tokens: Mutex::default(), sessions: Mutex::default(), attempts };
         (api, Issuer(Mutex::new(queue)))
     }
 
@@ -101,7 +101,7 @@ impl Api {
         let (revision, record) = Record::read(&self.store).await?;
         let mut known = self.tokens.lock().await;
         if known.0 < revision {
-            let own = server_token::require(&self.server)?;
+            let own = self.keys.server_token().await?;
             let tokens = [Scope::Server, Scope::Agent].map(|scope| Some((scope, record.token(scope, &own)?)));
             *known = (revision, tokens.into_iter().flatten().collect());
         }
@@ -130,7 +130,7 @@ impl Api {
         let (role, key) = (session.role, session.key.clone());
         self.verify(session, proof, Some(question.clone())).await?;
         let verdict = match serde_json::from_str::<Applicant>(&question) {
-            Ok(applicant) if applicant.role() == role => applicant.review(&self.store, &self.server).await,
+            Ok(applicant) if applicant.role() == role => applicant.review(&self.store, self.keys.server()).await,
             _ => Verdict::Unknown,
         };
         Ok(json!(key.answer(&verdict).map_err(unavailable)?))
@@ -157,8 +157,14 @@ impl Api {
     }
 
     async fn change(&self, scope: Scope, token: Option<PreSharedToken>) -> Result<Value, Status> {
-        let own = server_token::require(&self.server).map_err(Status::internal_error)?;
+        // In this order: a rotation of the server token also changes the record, so no token is stored under a former one.
         let (revision, mut record) = Record::read(&self.store).await.map_err(unavailable)?;
+        let own = self.keys.server_token().await.map_err(unavailable)?;
+        if token.as_ref().is_some_and(|token| record.has_retired(token)) {
+            return Err(bad_request(
+                "a rotation of the server token has retired this pre-shared token: choose a new one",
+            ));
+        }
         record.set(scope, token.as_ref(), &own).map_err(Status::internal_error)?;
         if json_key::put(&self.store, KEY, revision, &record).await.map_err(unavailable)? {
             Ok(json!({}))

@@ -13,23 +13,28 @@ use super::handshake::Scope;
 use super::{PreSharedToken, WEAKNESS_FIX};
 use crate::encryption::{decrypt_text, encrypt_text};
 use crate::join_token::{JoinToken, Token};
-use crate::known_keys::Known;
-use crate::{Options, json_key, server_token, stored_keys};
+use crate::keys::{self, Keys};
+use crate::known_tokens::Known;
+use crate::{Options, json_key};
 
 pub const KEY: Bytes = Bytes::from_static(b"/xebec/pre-shared-tokens");
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// The pre-shared tokens by scope, each encrypted with the server token. `None` marks a token that was disabled.
     tokens: BTreeMap<Scope, Option<String>>,
     /// The server token, encrypted with the pre-shared token of [`Scope::Server`].
     server_token: Option<String>,
+    /// An empty text encrypted with each token that a rotation of the server token has replaced. Whoever had the former server token knows
+    /// those, so they must not protect the new one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    retired: Vec<String>,
 }
 
 impl Record {
     /// Reads the record of the cluster's pre-shared join tokens from the store, and returns it with the revision of its last change.
-    pub(super) async fn read(store: &Store) -> Result<(i64, Self)> {
+    pub(crate) async fn read(store: &Store) -> Result<(i64, Self)> {
         Ok(json_key::get(store, KEY).await?.unwrap_or_default())
     }
 
@@ -45,18 +50,36 @@ impl Record {
         }
         Ok(())
     }
+
+    pub(super) fn has_retired(&self, token: &PreSharedToken) -> bool {
+        self.retired.iter().any(|mark| decrypt_text(&token.0, mark).is_some())
+    }
+
+    /// Replaces each token that is not disabled with one for the `new` server token, and returns their scopes.
+    pub(crate) fn replace_all(&mut self, former: Option<&JoinToken>, new: &JoinToken) -> Result<Vec<Scope>> {
+        let scopes = Vec::from_iter(self.tokens.iter().filter(|(_, token)| token.is_some()).map(|(scope, _)| *scope));
+        for &scope in &scopes {
+            if let Some(token) = former.and_then(|former| self.token(scope, former)) {
+                self.retired.push(encrypt_text(&token.0, "")?);
+            }
+            self.set(scope, Some(&PreSharedToken::after_rotation(new, scope)), new)?;
+        }
+        Ok(scopes)
+    }
 }
 
 /// Stores the pre-shared tokens that this master's flags specify, but only at the first start of a new or imported cluster. Logs a warning
 /// for each of these flags that has no effect.
 ///
 /// A later start stores no token, because the flag may be one that an older version ignored, or may hold a token that has been revoked.
-pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Result<()> {
+pub async fn adopt_flags(keys: &Keys, options: &Options) -> Result<()> {
+    let store = keys.store();
     // The first start stores the cluster's keys after this, so an interrupted one counts as the first again.
     let tokens = options.pre_shared_tokens()?;
-    let is_new = !tokens.is_empty() && stored_keys::read(store).await?.is_none();
+    let is_new = !tokens.is_empty() && !keys::is_stored(store).await?;
     for (scope, flag, token) in tokens {
-        let own = server_token::read_or_create(server)?;
+        // The check `server-token` reports a master that has none.
+        let Ok(own) = keys.server_token().await else { break };
         let (revision, mut record) = Record::read(store).await?;
         if is_new {
             record.set(scope, Some(&token), &own)?;
@@ -84,12 +107,7 @@ pub async fn keep_newest(store: &Store, server: &Path) -> Result<()> {
             json_key::put(store, KEY, revision, &known.tokens).await?;
             continue;
         }
-        if revision != known.tokens_revision || stored != known.tokens {
-            Known::update(server, |known| {
-                known.tokens_revision = revision;
-                known.tokens = stored;
-            });
-        }
+        Known::update(server, |known| known.see_tokens(revision, stored));
         return Ok(());
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use raft_store::Member;
 use serde::{Deserialize, Serialize};
 
 /// The key under which the record of a cluster reset is stored.
@@ -40,46 +39,7 @@ pub struct Record {
     pub unaware: BTreeSet<String>,
 }
 
-/// The id and the members of a cluster that existed before a restore or reset. It is either the cluster that the restored data comes from,
-/// or the one whose data is replaced.
-pub struct Former {
-    pub cluster: u64,
-    pub members: Vec<Member>,
-    /// The record of the restore or reset that created this cluster.
-    pub record: Option<Record>,
-}
-
-impl Former {
-    pub fn peer_urls(&self) -> Vec<String> {
-        let members = self.members.iter();
-        members.flat_map(|member| member.peer_urls.clone()).collect()
-    }
-
-    /// Returns whether this cluster from before a restore or reset had a member with the same name or peer URL as `own`, the restored
-    /// master. If not, that master only runs a copy of the cluster, for example to test a backup, and does not replace it.
-    pub fn had(&self, own: &Member) -> bool {
-        let at_own_url = |member: &Member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url));
-        let mut members = self.members.iter();
-        members.any(|member| member.name == own.name || at_own_url(member))
-    }
-}
-
 impl Record {
-    /// Creates the reset record of the new `cluster`, whose only member is `own`.
-    pub fn new(cluster: u64, own: &Member, formers: &[Former]) -> Self {
-        let mut new = Self { cluster, ..Self::default() };
-        for former in formers.iter().filter(|former| former.had(own)) {
-            new.replaces.insert(former.cluster);
-            new.unaware.extend(former.peer_urls());
-            if let Some(earlier) = &former.record {
-                new.replaces.extend(&earlier.replaces);
-                new.unaware.extend(earlier.unaware.iter().cloned());
-            }
-        }
-        new.unaware.retain(|url| !own.peer_urls.contains(url));
-        new
-    }
-
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("numbers and texts are JSON")
     }
@@ -104,29 +64,5 @@ mod tests {
             assert!(next_revision(first, at(day)) >= first + LEAST_STEP);
         }
         assert_eq!(next_revision(5_000, at(60_000_000)), 5_000 + LEAST_STEP);
-    }
-
-    #[test]
-    fn restore_tells_the_former_masters_to_stop_unless_it_only_creates_a_copy_of_the_cluster() {
-        let member = |name: &str, url: &str| Member {
-            name: name.to_owned(),
-            peer_urls: vec![url.to_owned()],
-            ..Member::default()
-        };
-        let formers = [Former {
-            cluster: 2,
-            members: vec![member("a", "A"), member("b", "B")],
-            record: Some(Record { cluster: 2, replaces: [1].into(), unaware: ["C".to_owned()].into() }),
-        }];
-        for (name, url, replaces, unaware) in [
-            ("a", "A", &[1, 2][..], "BC"),
-            ("a", "elsewhere", &[1, 2], "ABC"),
-            ("renamed", "B", &[1, 2], "AC"),
-            ("copy", "elsewhere", &[], ""),
-        ] {
-            let record = Record::new(3, &member(name, url), &formers);
-            assert_eq!(Vec::from_iter(record.replaces), replaces, "{name}");
-            assert_eq!(String::from_iter(record.unaware), unaware, "{name}");
-        }
     }
 }

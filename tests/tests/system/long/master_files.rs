@@ -2,7 +2,7 @@
 //! store's files.
 //!
 //! After each fault, the master must either refuse to start, or start and serve a Secret to a client with the credentials from before the
-//! fault. If it refuses, it must start once the file is restored.
+//! fault. If it refuses, it must start once the file is restored. A key file must be repaired.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Machine, Network, contains, eventually};
 
 use crate::masters::continuous_backup::{prepare, start, three_masters};
+use crate::recovery::key_files::FILES;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const TOKEN_CHANGED: &str = "token-changed";
 
 /// The paths and contents of all files below `folder`, except those of the store.
 fn files(folder: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
@@ -59,18 +59,7 @@ fn serves(master: &mut Machine, kubectl: &Kubectl) -> Result<bool> {
     Ok(served)
 }
 
-/// Checks that a lost `sa.key` comes back from the store, and that only a sole master replaces a lost `token`, and records that.
-fn check_loss(file: &Path, content: &[u8], has_served: bool, is_alone: bool) -> Result<()> {
-    if file.ends_with("tls/sa.key") {
-        ensure!(has_served && fs::read(file)? == content, "the cluster's key has not come back");
-    } else if file.ends_with("server/token") {
-        let seen = [has_served, file.exists(), file.with_file_name(TOKEN_CHANGED).exists()];
-        ensure!(seen == [is_alone; 3], "served, made a token, and recorded that: {seen:?}");
-    }
-    Ok(())
-}
-
-fn sweep(master: &mut Machine, is_alone: bool) -> Result<()> {
+fn sweep(master: &mut Machine) -> Result<()> {
     let (original, folder) = (master.kubectl()?, tempfile::tempdir()?);
     let kubeconfig = folder.path().join("kubeconfig");
     fs::copy(original.kubeconfig(), &kubeconfig)?;
@@ -87,25 +76,17 @@ fn sweep(master: &mut Machine, is_alone: bool) -> Result<()> {
             }
             left.map_or_else(|| fs::remove_file(file), |left| fs::write(file, left))?;
             let what = format!("{} was {fault}", file.display());
-            let is_lost = !file.exists();
             let has_served = serves(master, &kubectl).context(what.clone())?;
-            if is_lost {
-                check_loss(file, content, has_served, is_alone).context(what.clone())?;
+            if FILES.iter().any(|name| file.ends_with(name)) {
+                ensure!(has_served && fs::read(file)? == *content, "{what}, and has not come back");
             }
             refused += usize::from(!has_served);
-            // The next fault must find the stored keys encrypted with the saved token again.
-            let marker = master.data_dir().join("server").join(TOKEN_CHANGED);
-            if !has_served || marker.exists() {
+            if !has_served {
                 fs::write(file, content)?;
                 ensure!(serves(master, &kubectl)?, "{what}, and put back in vain");
             }
-            if marker.exists() {
-                ensure!(file.ends_with("server/token"), "{what}, and the server token has changed");
-                fs::remove_file(marker)?;
-            }
         }
     }
-    ensure!(refused > 0, "even a lost key went unnoticed");
     println!("{refused} of {} starts refused", 3 * saved.len());
     Ok(())
 }
@@ -115,7 +96,7 @@ fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_st
     let network = Network::new()?;
     let mut master = prepare(&network, 10, "master", &[])?;
     start(&mut master)?;
-    sweep(&mut master, true)
+    sweep(&mut master)
 }
 
 #[test]
@@ -123,6 +104,6 @@ fn one_of_three_masters_with_a_missing_or_damaged_file_serves_its_data_or_refuse
     let (network, backup) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", backup.path().display());
     let (mut masters, _) = three_masters(&network, &[&flag])?;
-    sweep(&mut masters[1], false)?;
+    sweep(&mut masters[1])?;
     masters[0].kubectl()?.run("get secret kept").map(drop)
 }

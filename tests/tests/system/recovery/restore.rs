@@ -28,13 +28,41 @@ spec:
 ";
 
 pub(super) fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
+    master_of(&binary()?, host, name, flags)
+}
+
+fn master_of(program: &Path, host: Host, name: &str, flags: &[String]) -> Result<Machine> {
     let own = ["--disable-agent".to_owned(), format!("--advertise-address={}", host.address)];
-    let machine = Machine::start(host, "server", name, &[&own, flags].concat())?;
+    let machine = Machine::start_program(program.to_owned(), host, "server", name, &[&own, flags].concat())?;
     serves(&machine)?;
     Ok(machine)
 }
 
-fn serves(master: &Machine) -> Result<()> {
+/// Starts three masters. `flags` are those of the first.
+pub(super) fn three_masters(network: &Network, flags: &[String]) -> Result<[Machine; 3]> {
+    three_masters_of(&binary()?, network, flags)
+}
+
+pub(super) fn three_masters_of(program: &Path, network: &Network, flags: &[String]) -> Result<[Machine; 3]> {
+    let start = |number: u8, flags: &[String]| {
+        master_of(program, network.host(10 + number)?, &format!("master-{number}"), flags)
+    };
+    let first = start(1, flags)?;
+    let join = [
+        format!("--join=https://{}:6443", first.host.address),
+        format!("--token={}", token(&first.kubeconfig(), &["create", "--role=server"])?.trim()),
+    ];
+    Ok([first, start(2, &join)?, start(3, &join)?])
+}
+
+/// Returns what `xebec status` prints when it finds a problem.
+pub(super) fn problems(master: &Machine) -> Result<String> {
+    let printed = run(master.host.command(binary()?).args(["status", "--kubeconfig"]).arg(master.kubeconfig()), "")?;
+    ensure!(!printed.success, "there is no problem: {}", printed.stdout);
+    Ok(printed.stdout)
+}
+
+pub(super) fn serves(master: &Machine) -> Result<()> {
     eventually("the master is ready", WAIT_TIMEOUT, || {
         xebec(&master.kubeconfig(), &["status", "--check=api"]).map(drop)
     })
@@ -58,7 +86,7 @@ pub(super) fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
     Ok(kubectl.run(&create)?.parse()?)
 }
 
-fn stops_for_good(master: &mut Machine) -> Result<()> {
+pub(super) fn stops_for_good(master: &mut Machine) -> Result<()> {
     let mut process = master.process.take().context("not started")?;
     let status = eventually("the master ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
     ensure!(!status.success());
@@ -66,17 +94,15 @@ fn stops_for_good(master: &mut Machine) -> Result<()> {
     contains(tail.lines().last().unwrap_or_default(), "run `xebec cluster rejoin --data-dir")
 }
 
-/// A master that has lost the server token must not give the cluster a new one.
-fn starts_only_with_the_server_token(master: &mut Machine, other: &Machine) -> Result<()> {
+/// A master that has lost the server token must get the cluster's back.
+fn recovers_the_server_token(master: &mut Machine) -> Result<()> {
     master.kill()?;
-    std::fs::remove_file(master.data_dir().join("server/token"))?;
-    master.spawn()?;
-    let mut process = master.process.take().context("not started")?;
-    eventually("the master ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
-    contains(&process.tail(), "token is missing")?;
-    drop(process);
-    std::fs::copy(other.data_dir().join("server/token"), master.data_dir().join("server/token"))?;
-    start(master)
+    let file = master.data_dir().join("server/token");
+    let before = std::fs::read(&file)?;
+    std::fs::remove_file(&file)?;
+    start(master)?;
+    ensure!(std::fs::read(&file)? == before, "the master has made a new token");
+    Ok(())
 }
 
 /// A master that has lost its CAs for the store and the front proxy must get the cluster's back.
@@ -98,15 +124,13 @@ fn stops_the_other_without_its_store_and_cas(master: &mut Machine, other: &mut M
     let (snapshot, server) = (on(master, &["snapshot", "save"])?, master.data_dir().join("server"));
     master.kill()?;
     std::fs::remove_dir_all(server.join("tls/etcd"))?;
-    std::fs::remove_file(server.join("token"))?;
-    let warnings = |arguments: &[&str]| -> Result<String> {
-        let mut command = master.host.command(binary()?);
-        Ok(run(command.args(arguments).arg("--data-dir").arg(master.data_dir()), "")?.stderr)
-    };
-    contains(&warnings(&["cluster", "reset"])?, "stop the other masters yourself")?;
+    for name in ["token", "keys.json"] {
+        std::fs::remove_file(server.join(name))?;
+    }
+    contains(&on(master, &["cluster", "reset"])?, "stop the other masters yourself")?;
     std::fs::copy(other.data_dir().join("server/token"), server.join("token"))?;
     std::fs::remove_dir_all(server.join("store"))?;
-    contains(&warnings(&["cluster", "restore", &snapshot])?, "taken from the snapshot")?;
+    on(master, &["cluster", "restore", &snapshot])?;
     start(master)?;
     stops_for_good(other)
 }
@@ -114,16 +138,10 @@ fn stops_the_other_without_its_store_and_cas(master: &mut Machine, other: &mut M
 #[test]
 fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let network = Network::new()?;
-    let mut first = master(network.host(11)?, "master-1", &[])?;
-    let join = [
-        format!("--join=https://{}:6443", first.host.address),
-        format!("--token={}", token(&first.kubeconfig(), &["create", "--role=server"])?.trim()),
-    ];
-    let mut second = master(network.host(12)?, "master-2", &join)?;
-    let mut third = master(network.host(13)?, "master-3", &join)?;
+    let [mut first, mut second, mut third] = three_masters(&network, &[])?;
     let leaked = token(&first.kubeconfig(), &["create", "--description=leaked"])?;
     let snapshot = on(&first, &["snapshot", "save"])?;
-    starts_only_with_the_server_token(&mut third, &first)?;
+    recovers_the_server_token(&mut third)?;
     recovers_its_internal_cas(&mut third)?;
 
     // The other two are cut off, and go on as a majority.
@@ -137,7 +155,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     third.host.set_plugged(false)?;
     // The others accept the notice of the reset only with the CA that is lost here.
     std::fs::remove_dir_all(first.data_dir().join("server/tls/etcd"))?;
-    on(&first, &["cluster", "reset"])?;
+    contains(&on(&first, &["cluster", "reset"])?, "does not respond: it will be stopped as soon as it does")?;
     start(&mut first)?;
     let kubectl = first.kubectl()?;
     ensure!(write(&kubectl, "after-the-reset")? > seen);

@@ -8,6 +8,7 @@ use tests::{Machine, Network, binary, contains, eventually, run, token, xebec};
 use super::restore::{WAIT_TIMEOUT, master, on, start};
 
 const OLD_TOKEN: &str = "the pre-shared token that has leaked";
+const NEW_FRONT_PROXY_CA: &str = "a new CA of the front proxy";
 const NEW_TOKEN: &str = "the pre-shared token that replaces it";
 
 /// Returns the master's CA, the CA's key, the service-account key and the key of the front proxy's CA.
@@ -48,7 +49,8 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
         ("rotate-service-account-key", &["store/store.json"][..]),
         ("rotate-service-account-key", &["tls/sa.key"]),
         ("rotate-service-account-key", &["store/store.json", "tls/ca.crt"]),
-        ("rotate-ca", &["token", "tls/ca.crt", "tls/ca.key", "tls/sa.key", "tls/known.json"]),
+        ("rotate-ca", &["token", "tls/ca.crt", "tls/ca.key", "tls/sa.key", "tls/known.json", "keys.json"]),
+        ("rotate-ca", &["store/store.json", "token", "tls/ca.crt", "tls/ca.key"]),
         ("rotate-ca", &["store/store.json", "token"]),
     ] {
         xebec(&master.kubeconfig(), &["certificate", rotation])?;
@@ -71,14 +73,7 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
         ensure!(listed.contains("wanted") && !listed.contains("leaked"), "{listed}");
     }
 
-    master.kill()?;
-    fs::remove_file(server.join("token"))?;
-    start(&mut master)?;
-    eventually("the new server token is reported", WAIT_TIMEOUT, || {
-        let mut status = master.host.command(binary()?);
-        let printed = run(status.args(["status", "--kubeconfig"]).arg(master.kubeconfig()), "")?;
-        contains(&printed.stdout, "the server token has changed")
-    })
+    Ok(())
 }
 
 #[test]
@@ -94,7 +89,7 @@ fn restore_on_a_master_without_a_record_of_its_keys_continues_the_rotation_in_th
     // These are the files of a master that last ran 0.5, before the rotation, and whose store does not open.
     master.kill()?;
     fs::write(server.join("tls/sa.key"), old_key)?;
-    let lost_files = ["tls/sa-former.key", "tls/known.json", "store/store.json"];
+    let lost_files = ["tls/sa-former.key", "tls/known.json", "keys.json", "store/store.json"];
     lost_files.iter().try_for_each(|file| fs::remove_file(server.join(file)))?;
     contains(&on(&master, &["cluster", "restore", &snapshot])?, "revoke it again")?;
     start(&mut master)?;
@@ -150,63 +145,64 @@ fn second_restore_takes_the_snapshots_newer_service_account_key_and_keeps_the_ma
 }
 
 #[test]
-fn second_restore_is_refused_if_it_would_keep_a_replaced_ca_and_its_advice_works() -> Result<()> {
+fn second_restore_takes_the_snapshots_newer_internal_ca() -> Result<()> {
+    let [of_snapshot, of_master, restored] = restore_twice(NEW_FRONT_PROXY_CA, "rotate-service-account-key")?;
+    ensure!(restored[3] == of_snapshot[3], "the replaced CA has stayed");
+    ensure!(restored[2] == of_master[2], "the revoked service-account key is back");
+    Ok(())
+}
+
+#[test]
+fn second_restore_is_refused_if_both_sides_have_rotated_one_key_and_its_advice_works() -> Result<()> {
     let network = Network::new()?;
-    let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
-    let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
+    let (mut master, later, [of_snapshot, _]) = rotate_on_both_sides(&network, "rotate-ca", "rotate-ca")?;
+    let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
+    contains(&rejection, "nothing was restored: this master and the snapshot disagree about the cluster's CA")?;
+
     let [server, aside] = ["server", "aside"].map(|name| master.data_dir().join(name));
-    on(&master, &["snapshot", "save", &earlier])?;
-    // Certificates are dated in whole seconds.
-    eventually("the first CA is a second old", WAIT_TIMEOUT, || {
-        ensure!(fs::metadata(server.join("tls/front-proxy-ca.crt"))?.modified()?.elapsed()?.as_millis() > 1100);
-        Ok(())
-    })?;
-    replace_front_proxy_ca(&mut master)?;
-    let newest = keys(&master)?;
-    on(&master, &["snapshot", "save", &later])?;
-
-    master.kill()?;
-    fs::remove_dir_all(&server)?;
-    on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
-    start(&mut master)?;
-    master.kill()?;
-    let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
-    contains(&rejection, "nothing was restored: the snapshot has other CAs")?;
-
-    start(&mut master)?;
-    xebec(&master.kubeconfig(), &["certificate", "rotate-service-account-key"])?;
-    master.kill()?;
-    let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
-    contains(&rejection, "disagree about tls/front-proxy-ca.crt")?;
-
-    fs::rename(&server, &aside)?;
+    fs::rename(server, &aside)?;
     on(&master, &["cluster", "restore", &later, "--token", fs::read_to_string(aside.join("token"))?.trim()])?;
     start(&mut master)?;
-    ensure!(keys(&master)? == newest, "the replaced CA has stayed");
+    ensure!(keys(&master)? == of_snapshot, "the master's CA has stayed");
     Ok(())
 }
 
 /// Restores an earlier and then a later snapshot on a new machine. Returns the keys after each of the two rotations, and at the end.
 fn restore_twice(between_snapshots: &str, between_restores: &str) -> Result<[Vec<String>; 3]> {
     let network = Network::new()?;
+    let (mut master, later, [of_snapshot, of_master]) =
+        rotate_on_both_sides(&network, between_snapshots, between_restores)?;
+    on(&master, &["cluster", "restore", &later])?;
+    start(&mut master)?;
+    Ok([of_snapshot, of_master, keys(&master)?])
+}
+
+/// Rotates between two snapshots, and again after a restore of the earlier one on a new machine. Returns that machine stopped, the later
+/// snapshot, and the keys after each rotation.
+fn rotate_on_both_sides(
+    network: &Network,
+    between_snapshots: &str,
+    between_restores: &str,
+) -> Result<(Machine, String, [Vec<String>; 2])> {
     let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
     let [earlier, later] = ["earlier", "later"].map(|name| master.data_dir().join(name).display().to_string());
-    let rotate = |master: &Machine, rotation: &str| {
+    let rotate = |master: &mut Machine, rotation: &str| {
+        if rotation == NEW_FRONT_PROXY_CA {
+            return replace_front_proxy_ca(master).and_then(|()| keys(master));
+        }
         xebec(&master.kubeconfig(), &["certificate", rotation])?;
         xebec(&master.kubeconfig(), &["certificate", rotation, "--finish"])?;
         keys(master)
     };
     on(&master, &["snapshot", "save", &earlier])?;
-    let of_snapshot = rotate(&master, between_snapshots)?;
+    let of_snapshot = rotate(&mut master, between_snapshots)?;
     on(&master, &["snapshot", "save", &later])?;
 
     master.kill()?;
     fs::remove_dir_all(master.data_dir().join("server"))?;
     on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
     start(&mut master)?;
-    let of_master = rotate(&master, between_restores)?;
+    let of_master = rotate(&mut master, between_restores)?;
     master.kill()?;
-    on(&master, &["cluster", "restore", &later])?;
-    start(&mut master)?;
-    Ok([of_snapshot, of_master, keys(&master)?])
+    Ok((master, later, [of_snapshot, of_master]))
 }

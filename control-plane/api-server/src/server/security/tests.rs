@@ -40,7 +40,7 @@ impl Cluster {
             listen: Some("127.0.0.1:0".parse().expect("address")),
             tls: Some(pki.server_tls_config(Default::default()).expect("TLS")),
             kubelet_tls: None,
-            encryption_key: None,
+            root_keys: None,
             audit: None,
             settings: Settings {
                 inflight: Default::default(),

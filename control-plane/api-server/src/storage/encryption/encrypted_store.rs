@@ -3,7 +3,6 @@
 //! Every write of an encrypted value is conditional on the key ring being unchanged. So no master ever uses a retired key again, however
 //! late it learns of the change. An unknown key is looked up in the store before a read fails.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -13,6 +12,7 @@ use tokio::sync::watch;
 
 use super::key_ring::KeyRing;
 use super::ring_file::RingError;
+use super::root::RootKeys;
 use super::transformer::DecryptError;
 use super::{EncryptionError, RING_KEY, is_encrypted, ring_file, root};
 use crate::storage::store::{
@@ -29,7 +29,7 @@ pub(crate) struct EncryptedStore(Arc<Shared>);
 
 struct Shared {
     store: Arc<dyn Store>,
-    root_path: PathBuf,
+    root_keys: Arc<dyn RootKeys>,
     ring: ArcSwap<KeyRing>,
     /// The lock that allows only one key rotation at a time in this process. Concurrent rotations by other processes are prevented through
     /// the store.
@@ -37,21 +37,20 @@ struct Shared {
 }
 
 impl EncryptedStore {
-    /// Reads the store's key ring, or creates it and the root key file if there is none yet.
+    /// Reads the store's key ring, or creates it if there is none yet.
     ///
     /// # Errors
     ///
     /// Fails if the root key is missing or wrong, or the store does not respond.
-    pub async fn open(store: Arc<dyn Store>, root_path: &Path) -> Result<Self, EncryptionError> {
-        let ring = match store.get(RING_KEY.as_bytes()).await?.0 {
-            Some(entry) => decode(&entry, root_path)?,
-            None => init_key_ring(store.as_ref(), root_path).await?,
-        };
-        // Only now are the root keys known to be right, and a snapshot must have them once the API is ready.
-        store.keep_root_keys().await?;
+    pub async fn open(store: Arc<dyn Store>, root_keys: Arc<dyn RootKeys>) -> Result<Self, EncryptionError> {
+        if store.get(RING_KEY.as_bytes()).await?.0.is_none() {
+            // Another master may be faster.
+            put_ring(store.as_ref(), &KeyRing::first(), root_keys.as_ref()).await?;
+        }
+        let ring = read_ring(store.as_ref(), root_keys.as_ref()).await?;
         Ok(Self(Arc::new(Shared {
             store,
-            root_path: root_path.to_owned(),
+            root_keys,
             ring: ArcSwap::from_pointee(ring),
             rotating: tokio::sync::Mutex::default(),
         })))
@@ -71,25 +70,17 @@ impl EncryptedStore {
 
     /// Reloads the key ring from the store and returns it.
     pub(super) async fn refresh(&self) -> Result<KeyRing, EncryptionError> {
-        let entry = self.inner().get(RING_KEY.as_bytes()).await?.0;
-        let entry = entry.ok_or_else(|| EncryptionError::Ring("the key ring was deleted".into()))?;
-        self.adopt(&entry)?;
-        decode(&entry, &self.0.root_path)
-    }
-
-    fn adopt(&self, entry: &Entry) -> Result<(), EncryptionError> {
-        let ring = Arc::new(decode(entry, &self.0.root_path)?);
+        let ring = read_ring(self.inner(), self.0.root_keys.as_ref()).await?;
+        let shared = Arc::new(ring.clone());
         // Responses may come in another order than they were asked for.
-        self.0.ring.rcu(|held| if held.revision < ring.revision { ring.clone() } else { held.clone() });
-        Ok(())
+        self.0.ring.rcu(|held| if held.revision < shared.revision { shared.clone() } else { held.clone() });
+        Ok(ring)
     }
 
     /// Writes `ring` to the store as the new encryption key ring. Returns `false`, and leaves the stored ring as it is, if that has changed
     /// since `ring.revision`.
     pub(super) async fn replace_ring(&self, ring: KeyRing) -> Result<bool, EncryptionError> {
-        let roots = roots(&self.0.root_path)?;
-        self.inner().keep_root_keys().await?;
-        let replaced = put_ring(self.inner(), &ring, &roots).await?;
+        let replaced = put_ring(self.inner(), &ring, self.0.root_keys.as_ref()).await?;
         self.refresh().await?;
         Ok(replaced)
     }
@@ -155,7 +146,7 @@ impl EncryptedStore {
                 let ring = result.gets.pop().flatten();
                 let ring = ring.ok_or_else(|| StoreError::Internal("the encryption key ring was deleted".into()))?;
                 if ring.mod_revision != ring_revision {
-                    self.adopt(&ring).map_err(internal)?;
+                    self.refresh().await.map_err(internal)?;
                     continue;
                 }
             }
@@ -187,40 +178,32 @@ fn internal(error: EncryptionError) -> StoreError {
     }
 }
 
-fn roots(path: &Path) -> Result<Vec<super::transformer::AesGcmKey>, EncryptionError> {
-    root::read(path)?.ok_or_else(|| EncryptionError::RootMissing { path: path.to_owned() })
-}
-
-pub(super) fn decode(entry: &Entry, root_path: &Path) -> Result<KeyRing, EncryptionError> {
-    ring_file::decode(entry, &roots(root_path)?).map_err(|error| match error {
-        RingError::Decrypt(error) => {
-            EncryptionError::OtherRoot { path: root_path.to_owned(), reason: error.to_string() }
-        }
+pub(super) fn decode(entry: &Entry, root_keys: &str) -> Result<KeyRing, EncryptionError> {
+    ring_file::decode(entry, &root::parse(root_keys)?).map_err(|error| match error {
+        RingError::Decrypt(error) => EncryptionError::OtherRoot(error.to_string()),
         RingError::Content(reason) => EncryptionError::Ring(reason),
     })
 }
 
-/// Creates the first key ring of a store, or returns another master's ring if that was stored first.
-async fn init_key_ring(store: &dyn Store, root_path: &Path) -> Result<KeyRing, EncryptionError> {
-    let roots = match root::read(root_path)? {
-        Some(roots) => roots,
-        None => root::create(root_path)?,
+async fn read_ring(store: &dyn Store, root_keys: &dyn RootKeys) -> Result<KeyRing, EncryptionError> {
+    let read = || async {
+        let entry = store.get(RING_KEY.as_bytes()).await?.0;
+        let entry = entry.ok_or_else(|| EncryptionError::Ring("the key ring was deleted".into()))?;
+        decode(&entry, &root_keys.read().await?)
     };
-    put_ring(store, &KeyRing::first(), &roots).await?;
-    let entry = store.get(RING_KEY.as_bytes()).await?.0;
-    let entry = entry.ok_or_else(|| EncryptionError::Ring("the key ring was deleted".into()))?;
-    decode(&entry, root_path)
+    match read().await {
+        // A rotation of the root key may have ended between the two reads.
+        Err(EncryptionError::OtherRoot(_)) => read().await,
+        outcome => outcome,
+    }
 }
 
-async fn put_ring(
-    store: &dyn Store,
-    ring: &KeyRing,
-    roots: &[super::transformer::AesGcmKey],
-) -> Result<bool, EncryptionError> {
+async fn put_ring(store: &dyn Store, ring: &KeyRing, root_keys: &dyn RootKeys) -> Result<bool, EncryptionError> {
+    let roots = root::parse(&root_keys.read().await?)?;
     let key = Bytes::from_static(RING_KEY.as_bytes());
     let txn = Txn {
         compares: vec![Compare::ModRevision { key: key.clone(), revision: ring.revision }],
-        then: vec![Op::Put { key, value: ring_file::encode(ring, roots), lease: 0 }],
+        then: vec![Op::Put { key, value: ring_file::encode(ring, &roots), lease: 0 }],
         ..Txn::default()
     };
     Ok(store.txn(txn).await?.succeeded)

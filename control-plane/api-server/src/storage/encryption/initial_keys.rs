@@ -1,8 +1,6 @@
 //! Creates the first encryption keys of a new cluster, and encrypts values with them. This is for a store that is filled with objects
 //! before any API server has opened it.
 
-use std::path::Path;
-
 use bytes::Bytes;
 
 use super::key_ring::KeyRing;
@@ -12,16 +10,15 @@ use super::{EncryptionError, RING_KEY, is_encrypted, ring_file, root};
 pub struct InitialKeys(KeyRing);
 
 impl InitialKeys {
-    /// Creates the encryption keys of a new cluster, and writes the root key, which encrypts the key ring, to the file `root_path`. Besides
-    /// the keys, it returns the store entry (key and value) that holds the encrypted key ring. The caller must write that entry to the
-    /// store.
+    /// Creates the encryption keys of a new cluster. Besides the keys, it returns the store entry (key and value) that holds the key ring,
+    /// encrypted with `root_key`. The caller must write that entry to the store.
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be written.
-    pub fn create(root_path: &Path) -> Result<(Self, (Bytes, Bytes)), EncryptionError> {
+    /// Fails if the root key is malformed.
+    pub fn create(root_key: &str) -> Result<(Self, (Bytes, Bytes)), EncryptionError> {
         let ring = KeyRing::first();
-        let stored = ring_file::encode(&ring, &root::create(root_path)?);
+        let stored = ring_file::encode(&ring, &root::parse(root_key)?);
         Ok((Self(ring), (RING_KEY.into(), stored)))
     }
 

@@ -9,7 +9,7 @@ use super::transformer::{AesGcmKey, DecryptError, parts};
 use crate::storage::store::Revision;
 
 /// One data key in the key ring that encrypts values at rest.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RingKey {
     pub(super) key: AesGcmKey,
     /// The store revision since which no stored value is encrypted with this key any more, or `None` while some values may still be.
@@ -17,7 +17,7 @@ pub(super) struct RingKey {
 }
 
 /// The set of encryption keys, as it was at one revision of the store.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct KeyRing {
     /// The data keys, with the encrypting key first. Never empty.
     pub(super) keys: Vec<RingKey>,

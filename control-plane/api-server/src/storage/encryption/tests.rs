@@ -1,13 +1,12 @@
 //! Tests encryption over an in-memory store: what is stored, who can read it, and key rotations at every stage.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use expect_test::expect;
 
 use super::key_ring::KeyRing;
-use super::{EncryptedStore, EncryptionError, RING_KEY};
+use super::{EncryptedStore, EncryptionError, RING_KEY, RootKeys, new_root_key};
 use crate::storage::memory::MemoryStore;
 use crate::storage::store::{Compare, KeyRange, Op, Store, StoreError, Txn};
 
@@ -16,18 +15,31 @@ const SECRET: &str = "/registry/secrets/ns/a";
 struct Master {
     memory: MemoryStore,
     encrypted: EncryptedStore,
-    directory: tempfile::TempDir,
+    roots: Arc<Roots>,
+}
+
+#[derive(Debug)]
+struct Roots(parking_lot::Mutex<String>);
+
+#[dyn_async::dyn_async]
+impl RootKeys for Roots {
+    async fn read(&self) -> Result<String, StoreError> {
+        Ok(self.0.lock().clone())
+    }
+}
+
+fn roots(text: &str) -> Arc<Roots> {
+    Arc::new(Roots(text.to_owned().into()))
 }
 
 async fn master() -> Master {
-    let directory = tempfile::tempdir().expect("directory");
-    let memory = MemoryStore::default();
-    let encrypted = open(&memory, directory.path()).await.expect("opens");
-    Master { memory, encrypted, directory }
+    let (memory, roots) = (MemoryStore::default(), roots(&new_root_key(&[])));
+    let encrypted = open(&memory, &roots).await.expect("opens");
+    Master { memory, encrypted, roots }
 }
 
-async fn open(memory: &MemoryStore, directory: &Path) -> Result<EncryptedStore, EncryptionError> {
-    EncryptedStore::open(Arc::new(memory.clone()), &directory.join("encryption.key")).await
+async fn open(memory: &MemoryStore, roots: &Arc<Roots>) -> Result<EncryptedStore, EncryptionError> {
+    EncryptedStore::open(Arc::new(memory.clone()), roots.clone()).await
 }
 
 async fn put(store: &dyn Store, key: &str, value: &str) {
@@ -68,9 +80,6 @@ async fn secrets_are_stored_encrypted_and_other_objects_are_not() {
     assert_eq!(list.entries[0].value, "{\"x\":1}");
     let ring = get(&master.memory, RING_KEY).await;
     assert!(ring.starts_with("k8s:enc:aesgcm:v1:root1:"), "{ring}");
-    let file = master.directory.path().join("encryption.key");
-    let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(file).expect("file").permissions());
-    assert_eq!(mode & 0o777, 0o600);
 }
 
 #[tokio::test]
@@ -108,7 +117,7 @@ async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
         .assert_eq(&status(&master.encrypted).await);
     assert_eq!(get(&master.encrypted, "/registry/secrets/ns/7").await, "{\"n\":7}");
     // A server that starts now reads a little of the past first.
-    let again = open(&master.memory, master.directory.path()).await.expect("opens");
+    let again = open(&master.memory, &master.roots).await.expect("opens");
     let range = KeyRange::prefix(b"/registry/secrets/");
     let past = again.range(range, 0, before).await.expect("the past");
     assert!(past.entries.iter().all(|e| e.value.starts_with(b"{")));
@@ -141,11 +150,11 @@ async fn an_interrupted_encryption_key_rotation_is_completed_by_the_next_rotatio
 #[tokio::test]
 async fn master_with_outdated_encryption_keys_still_writes_with_the_newest_key() {
     let master = master().await;
-    let other = open(&master.memory, master.directory.path()).await.expect("another master");
+    let other = open(&master.memory, &master.roots).await.expect("another master");
     put(&master.encrypted, SECRET, "{\"v\":1}").await;
     master.encrypted.rotate().await.expect("rotates");
     assert_eq!(get(&other, SECRET).await, "{\"v\":1}");
-    let third = open(&master.memory, master.directory.path()).await.expect("another master");
+    let third = open(&master.memory, &master.roots).await.expect("another master");
     master.encrypted.rotate().await.expect("rotates again");
     put(&third, SECRET, "{\"v\":2}").await;
     assert!(get(&master.memory, SECRET).await.starts_with("k8s:enc:aesgcm:v1:key3:"));
@@ -165,32 +174,28 @@ async fn master_with_outdated_encryption_keys_still_writes_with_the_newest_key()
 #[tokio::test]
 async fn opening_a_store_without_its_root_key_fails() {
     let master = master().await;
-    let elsewhere = tempfile::tempdir().expect("directory");
-    let missing = open(&master.memory, elsewhere.path()).await.err();
-    assert!(matches!(missing, Some(EncryptionError::RootMissing { .. })));
-    let other = MemoryStore::default();
-    open(&other, elsewhere.path()).await.expect("another cluster");
-    let wrong = open(&master.memory, elsewhere.path()).await.err().expect("refused");
+    let missing = open(&master.memory, &roots("")).await.err();
+    assert!(matches!(missing, Some(EncryptionError::RootUnusable)));
+    let other = new_root_key(&[]);
+    let wrong = open(&master.memory, &roots(&other)).await.err().expect("refused");
     assert!(wrong.to_string().contains("under another root key"), "{wrong}");
 
-    let paths = [elsewhere.path(), master.directory.path()].map(|folder| folder.join("encryption.key"));
-    let both = paths.each_ref().map(|path| std::fs::read_to_string(path).expect("file")).concat();
-    std::fs::write(&paths[0], both).expect("write");
-    open(&master.memory, elsewhere.path()).await.expect("the second key of that name fits");
+    let both = format!("{other}\n{}", master.roots.0.lock());
+    open(&master.memory, &roots(&both)).await.expect("the second key of that name fits");
 }
 
 #[tokio::test]
-async fn root_encryption_key_can_be_replaced_by_editing_its_file_and_rotating() {
+async fn root_key_is_replaced_by_putting_another_first_and_rotating() {
     let master = master().await;
+    let other = open(&master.memory, &master.roots).await.expect("another master");
     put(&master.encrypted, SECRET, "{\"a\":1}").await;
-    let path = master.directory.path().join("encryption.key");
-    let old = std::fs::read_to_string(&path).expect("file");
-    let new = "root2:AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
-    std::fs::write(&path, format!("{new}{old}")).expect("write");
+    let old = master.roots.0.lock().clone();
+    let new = new_root_key(&[&old]);
+    *master.roots.0.lock() = format!("{new}\n{old}");
     master.encrypted.rotate().await.expect("rotates");
-    std::fs::write(&path, new).expect("write");
-    let again = open(&master.memory, master.directory.path()).await.expect("opens");
-    assert_eq!(get(&again, SECRET).await, "{\"a\":1}");
+    *master.roots.0.lock() = new;
+    assert!(get(&master.memory, RING_KEY).await.starts_with("k8s:enc:aesgcm:v1:root2:"));
+    assert_eq!(get(&other, SECRET).await, "{\"a\":1}");
 }
 
 #[tokio::test]

@@ -32,6 +32,12 @@ pub(super) enum DecryptError {
     UnsupportedProvider,
 }
 
+impl Clone for AesGcmKey {
+    fn clone(&self) -> Self {
+        Self::new(self.name.clone(), self.secret)
+    }
+}
+
 impl AesGcmKey {
     pub(super) fn new(name: String, secret: [u8; SECRET_BYTES]) -> Self {
         let key = UnboundKey::new(&AES_256_GCM, &secret).expect("a key of 32 bytes");
