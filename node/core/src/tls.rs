@@ -1,16 +1,19 @@
 //! Builds rustls configurations from PEM, for the agent's client connections and for its listener. This module deals only with
 //! certificates.
 
+mod client;
 mod master;
 
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
-use tls_verify::{CaBundleError, CaVerifier, RequestClientCert, SkipVerify, TrustedCas, Usage};
+use tls_verify::{CaBundleError, CaVerifier, RequestClientCert, SkipVerify, TrustedCas};
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+pub use client::ClientCertificate;
 
 use crate::config::{Identity, Pem};
 use crate::error::AgentError;
@@ -81,30 +84,11 @@ pub fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, Agen
     Ok(config)
 }
 
-/// The agent's TLS server configuration, and the CA that verifies its clients.
-pub struct Listener {
-    pub config: ServerConfig,
-    pub trust: ClientCa,
-}
-
-/// Verifies the certificates of clients that present one instead of a token.
-pub struct ClientCa(TrustedCas);
-
-impl ClientCa {
-    /// Returns whether a client's certificate chain, leaf certificate first, is currently valid.
-    pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
-        chain.split_first().is_some_and(|(own, others)| {
-            let now = UnixTime::now();
-            self.0.verify(own, others, Usage::Client, now).is_ok()
-        })
-    }
-}
-
 /// Builds the agent's TLS server configuration. The handshake only checks that a client holds its certificate's key, so a client that is
 /// not signed by `client_ca` gets an HTTP response instead of a broken connection.
-pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, AgentError> {
+pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<ServerConfig, AgentError> {
     let what = "serving identity";
-    let cas = TrustedCas::new(certificates(client_ca)?).at_any_time();
+    let cas = TrustedCas::new(certificates(client_ca)?);
     if cas.is_empty() {
         return Err(invalid("CA")(CaBundleError::NoCertificate));
     }
@@ -115,8 +99,7 @@ pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, A
         .with_single_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
         .map_err(invalid(what))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let trust = ClientCa(cas);
-    Ok(Listener { config, trust })
+    Ok(config)
 }
 
 /// Returns a TLS client configuration that accepts every certificate, for HTTPS probes of a pod.

@@ -43,7 +43,6 @@ use node_pods::interfaces::NodeFacts;
 use node_resources::cgroups::Cgroups;
 use node_runtime::cri::Cri;
 use node_volumes::{LocalVolumes, Volumes};
-use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -76,10 +75,6 @@ struct Context {
     limits: Arc<Limits>,
     stats: node_resources::stats::Provider,
 }
-
-/// The certificates that the peer presented.
-#[derive(Clone, Default)]
-struct PeerCertificates(Vec<CertificateDer<'static>>);
 
 /// The listeners of the agent's API. Only the TLS listener authenticates its clients.
 pub struct Listeners {
@@ -147,7 +142,7 @@ async fn connection(stream: TcpStream, router: Router, deps: Arc<Dependencies>) 
             return tracing::error!(%error, "failed to load the kubelet serving certificate");
         }
     };
-    let tls = TlsAcceptor::from(Arc::new(listener.config));
+    let tls = TlsAcceptor::from(Arc::new(listener));
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
@@ -156,15 +151,11 @@ async fn connection(stream: TcpStream, router: Router, deps: Arc<Dependencies>) 
         Err(_) => return,
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    // As for a kubelet, a certificate that does not verify is ignored: the client may still have a token, or gets a 401.
-    let peer = if listener.trust.verifies(certificates) {
-        let owned = certificates.iter().map(|c| c.clone().into_owned());
-        PeerCertificates(owned.collect())
-    } else {
-        PeerCertificates::default()
-    };
+    let certificate = tls::ClientCertificate::new(certificates, &config.client_ca).map(Arc::new);
     let mark = move |extensions: &mut http::Extensions| {
-        extensions.insert(peer.clone());
+        if let Some(certificate) = &certificate {
+            extensions.insert(certificate.clone());
+        }
     };
     connections::speak(stream, router, mark).await;
 }

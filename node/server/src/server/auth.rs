@@ -11,15 +11,17 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Method, Request, StatusCode};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::{Api, PostParams};
+use node_core::tls::ClientCertificate;
 use parking_lot::Mutex;
+use rustls::pki_types::UnixTime;
 use tokio::sync::Semaphore;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{PeerCertificates, error_response, limits};
+use super::{error_response, limits};
 
 /// How long a successful authorization is cached, as in the kubelet.
 pub(super) const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
@@ -151,9 +153,9 @@ impl Access {
     }
 }
 
-/// The name and groups in a certificate that the TLS layer has verified.
-fn by_certificate(peer: &PeerCertificates) -> Option<User> {
-    let (_, certificate) = X509Certificate::from_der(peer.0.first()?).ok()?;
+/// The name and groups in a client's certificate. As for a kubelet, one that does not verify is ignored: the client may still have a token.
+fn by_certificate(peer: &ClientCertificate) -> Option<User> {
+    let (_, certificate) = X509Certificate::from_der(peer.verified(UnixTime::now())?).ok()?;
     let subject = certificate.subject();
     // Of several names Go, and so the API server, takes the last.
     let name = subject.iter_common_name().last()?.as_str().ok()?;
@@ -197,20 +199,24 @@ fn subresources(path: &str) -> &'static [&'static str] {
 
 /// Middleware that passes a request on only if the cluster authenticates and authorizes it.
 pub(super) async fn require(State(access): State<Arc<Access>>, request: Request<Body>, next: Next) -> Response {
-    let peer = request.extensions().get::<PeerCertificates>().cloned().unwrap_or_default();
+    let peer = request.extensions().get::<Arc<ClientCertificate>>().cloned();
     let header = request.headers().get(http::header::AUTHORIZATION).and_then(|v| v.to_str().ok());
     let token = header
         .and_then(|v| v.trim().split_once(' '))
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
         .map(|(_, token)| token.trim().to_string())
         .filter(|token| !token.is_empty());
-    let user = match (by_certificate(&peer), token) {
+    let user = match (peer.as_deref().and_then(by_certificate), token) {
         (Some(user), _) => Ok(Some(user)),
         (None, Some(token)) => access.by_token(&token).await,
         (None, None) => Ok(None),
     };
     let user = match user {
         Ok(Some(user)) => user,
+        // The client can present a renewed certificate only on a new connection.
+        Ok(None) if peer.is_some() => {
+            return (StatusCode::UNAUTHORIZED, [(http::header::CONNECTION, "close")], "Unauthorized").into_response();
+        }
         Ok(None) => return error_response(StatusCode::UNAUTHORIZED, "Unauthorized"),
         Err(error) => {
             tracing::warn!(%error, "failed to review a token");
