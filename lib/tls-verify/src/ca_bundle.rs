@@ -9,7 +9,7 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signatur
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use crate::chain::{TrustedCas, Usage};
 use crate::normalized::{CERTIFICATE_POLICIES, Normalized, with_parsable_key};
@@ -56,6 +56,28 @@ impl CaVerifier {
             (Arc::new(TrustedCas::new(certificates)), CaBundleError::NoCertificate)
         };
         Self::of(cas).ok_or(if_empty)
+    }
+
+    /// Creates a verifier that trusts the system's CAs, and also those in a PEM bundle if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bundle has no usable CA certificate.
+    pub fn with_system(bundle: Option<&[u8]>) -> Result<Self, CaBundleError> {
+        let mut cas = SYSTEM.clone();
+        if let Some(bundle) = bundle {
+            let own = TrustedCas::new(CertificateDer::pem_slice_iter(bundle).flatten());
+            if own.is_empty() {
+                return Err(CaBundleError::NoCertificate);
+            }
+            cas = Arc::new(TrustedCas::new(own.certificates().chain(cas.certificates())));
+        }
+        Ok(Self { cas, algorithms: aws_lc_rs::default_provider().signature_verification_algorithms })
+    }
+
+    /// Builds a TLS client configuration that uses this verifier and presents no client certificate.
+    pub fn client_config(self) -> ClientConfig {
+        crate::provider::client_config(Arc::new(self))
     }
 
     /// Creates a verifier for the cluster's own CAs, whose [validity periods are ignored](TrustedCas::at_any_time).

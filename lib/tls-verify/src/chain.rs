@@ -85,6 +85,10 @@ impl TrustedCas {
         Vec::from_iter(self.cas.iter().map(|ca| ca.subject.clone().into()))
     }
 
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = CertificateDer<'_>> {
+        self.cas.iter().map(|ca| CertificateDer::from(ca.der.as_ref()))
+    }
+
     fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         self.cas.iter().any(|ca| ca.der == *certificate)
     }

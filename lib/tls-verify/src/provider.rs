@@ -2,7 +2,11 @@
 //!
 //! Upstream: Go's `crypto/tls/cipher_suites.go`.
 
+use std::sync::Arc;
+
 use rustls::CipherSuite;
+use rustls::ClientConfig;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 const CHACHA20: [CipherSuite; 3] = [
@@ -29,6 +33,16 @@ fn for_processor(has_aes: bool) -> CryptoProvider {
         provider.cipher_suites.sort_by_key(|suite| !CHACHA20.contains(&suite.suite()));
     }
     provider
+}
+
+/// Builds a TLS client configuration that uses `verifier` and presents no client certificate.
+pub(crate) fn client_config(verifier: Arc<dyn ServerCertVerifier>) -> ClientConfig {
+    ClientConfig::builder_with_provider(Arc::new(provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth()
 }
 
 #[cfg(test)]

@@ -31,12 +31,7 @@ impl SkipVerify {
 
     /// Builds a TLS client configuration that uses this verifier and presents no client certificate.
     pub fn client_config(self) -> ClientConfig {
-        ClientConfig::builder_with_provider(Arc::new(crate::provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the provider supports the default versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self))
-            .with_no_client_auth()
+        crate::provider::client_config(Arc::new(self))
     }
 }
 

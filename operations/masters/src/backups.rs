@@ -7,6 +7,7 @@ mod file;
 mod folder;
 mod format;
 mod metrics;
+mod saved;
 mod upload;
 
 use std::path::{Path, PathBuf};
@@ -30,6 +31,7 @@ pub use file::save;
 use folder::Folder;
 pub use folder::ON_DEMAND_NAME;
 pub use format::{restore, status};
+pub use saved::Saved;
 
 /// The retry delay after a failed snapshot, unless the next snapshot is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
@@ -68,20 +70,6 @@ impl Report {
             continuous: self.progress.as_ref().map(|progress| progress.status()),
             ..self.clone()
         }
-    }
-}
-
-/// A saved snapshot, as a file or as an object in a bucket. Snapshots sort by age.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Saved {
-    pub time: Timestamp,
-    pub name: String,
-    pub size: u64,
-}
-
-impl Saved {
-    pub fn is_snapshot(&self) -> bool {
-        self.name.ends_with(".snapshot")
     }
 }
 

@@ -18,7 +18,7 @@ pub async fn run(args: ListArgs) -> Result<()> {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_header(["NAME", "LOCATION", "SIZE", "SAVED"]);
     let mut add = |location: String, all: Vec<Saved>| {
-        for Saved { time, name, size } in all {
+        for Saved { time, name, size, .. } in all {
             table.add_row([name, location.clone(), human(size), format!("{time:.0}")]);
         }
     };
@@ -62,11 +62,7 @@ fn local(folder: &Path) -> Result<Vec<Saved>> {
     };
     let saved = entries.flatten().filter_map(|entry| {
         let file = entry.metadata().ok()?;
-        Some(Saved {
-            time: file.modified().ok()?.try_into().ok()?,
-            name: entry.file_name().into_string().ok()?,
-            size: file.len(),
-        })
+        Some(Saved::new(entry.file_name().into_string().ok()?, file.len(), file.modified().ok()?.try_into().ok()?))
     });
     let mut saved: Vec<_> = saved.filter(Saved::is_snapshot).collect();
     saved.sort();

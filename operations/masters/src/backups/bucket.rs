@@ -13,7 +13,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::path::Path as Key;
-use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig, StaticCredentialProvider};
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig, StaticCredentialProvider};
+use tls_verify::{CaVerifier, SkipVerify};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Saved;
@@ -22,6 +23,7 @@ use super::Saved;
 /// memory.
 const PART_BYTES: u64 = 8 << 20;
 const RETRIES: usize = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The value of `--etcd-s3-proxy` that means that no proxy is used, even if the environment names one.
 const NO_PROXY: &str = "none";
 const AMAZON: &str = "s3.amazonaws.com";
@@ -91,26 +93,34 @@ fn url(options: &BucketOptions, bucket: &str) -> Result<String> {
     Ok(url)
 }
 
-fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
-    let mut client = ClientOptions::new()
-        .with_allow_http(url.starts_with("http:"))
-        .with_allow_invalid_certificates(options.skip_ssl_verify)
-        .with_timeout(options.timeout);
-    if let Some(pem) = &options.endpoint_ca {
-        for ca in Certificate::from_pem_bundle(pem.as_bytes())? {
-            client = client.with_root_certificate(ca);
-        }
-    }
+/// Builds the HTTP client. The S3 library's own would verify certificates by other rules than the rest of Xebec and Go's clients.
+fn http_client(options: &BucketOptions, url: &str) -> Result<reqwest::Client> {
+    let tls = if options.skip_ssl_verify {
+        SkipVerify::certificate_and_signature().client_config()
+    } else {
+        let bundle = options.endpoint_ca.as_deref().map(str::as_bytes);
+        CaVerifier::with_system(bundle).context("--etcd-s3-endpoint-ca")?.client_config()
+    };
+    // A compressed response would hide the size of an object.
+    let client = reqwest::Client::builder().no_gzip().no_brotli().no_zstd().no_deflate();
+    let client = client
+        .tls_backend_preconfigured(tls)
+        .https_only(!url.starts_with("http:"))
+        .http1_only()
+        .user_agent(concat!("xebec/", env!("CARGO_PKG_VERSION")))
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(options.timeout);
     let variables = dialer::ProxySettings::from_environment().or_all_proxy();
     let proxy = match given(&options.proxy) {
         Some(NO_PROXY) => None,
         given => given.or(variables.proxy_url(url)),
     };
-    Ok(match proxy {
-        Some(proxy) => client.with_proxy_url(proxy),
-        // Without a proxy the client would read the variables by a rule of its own. This one applies to no host.
-        None => client.with_proxy_url("http://unused.invalid").with_proxy_excludes("*,0.0.0.0/0,::/0"),
-    })
+    let client = match proxy {
+        Some(proxy) => client.proxy(reqwest::Proxy::all(proxy).context("--etcd-s3-proxy")?),
+        // Otherwise the client would read the variables by a rule of its own.
+        None => client.no_proxy(),
+    };
+    client.build().context("--etcd-s3")
 }
 
 /// Converts an error of the S3 client to an error with a one-line message. Underlying causes that the message already contains are not
@@ -140,10 +150,13 @@ impl Bucket {
             secret_key: secret_key.to_owned(),
             token: token.map(str::to_owned),
         };
-        let connector = transport::Connector { credential: Arc::new(credential()), region: options.region.clone() };
+        let transport = transport::Transport {
+            client: http_client(options, &url)?,
+            credential: Arc::new(credential()),
+            region: options.region.clone(),
+        };
         let builder = AmazonS3Builder::new()
-            .with_client_options(client_options(options, &url)?)
-            .with_http_connector(connector)
+            .with_http_connector(transport)
             .with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() })
             .with_region(&options.region)
             .with_bucket_name(name)
@@ -169,11 +182,8 @@ impl Bucket {
         let listed = self.client.list_with_delimiter(Some(&self.folder)).await;
         let listed = listed.map_err(brief).with_context(|| format!("cannot list {self}"))?;
         let saved = listed.objects.into_iter().filter_map(|object| {
-            Some(Saved {
-                time: Timestamp::from_second(object.last_modified.timestamp()).ok()?,
-                name: object.location.filename()?.to_owned(),
-                size: object.size,
-            })
+            let modified = Timestamp::from_second(object.last_modified.timestamp()).ok()?;
+            Some(Saved::new(object.location.filename()?.to_owned(), object.size, modified))
         });
         let mut saved: Vec<_> = saved.collect();
         saved.sort();
@@ -305,6 +315,58 @@ mod tests {
         bucket.write("a.snapshot", &b"hello"[..]).await.unwrap();
         let listed = bucket.list().await.unwrap();
         assert_eq!(Vec::from_iter(listed.iter().map(|saved| &saved.name)), ["a.snapshot"]);
+    }
+
+    /// Serves an empty bucket over TLS, with a certificate as `openssl req -x509` makes it. Returns the address and the certificate.
+    async fn self_signed_storage() -> (String, String) {
+        use tokio::io::AsyncWriteExt;
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let config = tokio_rustls::rustls::ServerConfig::builder_with_provider(Arc::new(tls_verify::provider()));
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let config = config.with_single_cert(vec![certificate.der().clone()], key.into()).unwrap();
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            loop {
+                let Ok(mut stream) = acceptor.accept(listener.accept().await.unwrap().0).await else { continue };
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    assert!(stream.read_buf(&mut request).await.unwrap() > 0);
+                }
+                let response = "HTTP/1.1 200 \r\nconnection: close\r\ncontent-length: 19\r\n\r\n<ListBucketResult/>";
+                stream.write_all(response.as_bytes()).await.unwrap();
+                stream.flush().await.unwrap();
+            }
+        });
+        (address, certificate.pem())
+    }
+
+    #[tokio::test]
+    async fn self_signed_storage_is_trusted_only_if_its_certificate_is_given_or_verification_is_off() {
+        let ((address, own), (_, other)) = (self_signed_storage().await, self_signed_storage().await);
+        let text = |text: &str| Some(text.to_owned());
+        for (endpoint_ca, skip_ssl_verify, is_trusted) in
+            [(Some(own), false, true), (Some(other), false, false), (None, false, false), (None, true, true)]
+        {
+            let bucket = Bucket::new(&BucketOptions {
+                endpoint: text(&address),
+                endpoint_ca,
+                skip_ssl_verify,
+                access_key: text("access"),
+                secret_key: text("secret"),
+                bucket: text("backups"),
+                proxy: text(NO_PROXY),
+                timeout: Duration::from_secs(60),
+                ..BucketOptions::default()
+            });
+            let error = bucket.unwrap().list().await.err().map(|error| format!("{error:#}"));
+            assert_eq!(error.is_none(), is_trusted, "{error:?}");
+            assert!(error.as_ref().is_none_or(|error| error.contains("certificate")), "{error:?}");
+        }
     }
 
     #[test]

@@ -11,28 +11,22 @@ use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 
 /// Amazon's code for an upload that has stalled. It comes with the status 400, and is to be retried.
 const REQUEST_TIMEOUT: &str = "<Code>RequestTimeout</Code>";
 
 #[derive(Clone, Debug)]
-pub(super) struct Connector {
+pub(super) struct Transport {
+    pub client: reqwest::Client,
     pub credential: Arc<AwsCredential>,
     pub region: String,
 }
 
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Transport { client: ReqwestConnector::default().connect(options)?, account: self.clone() }))
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
     }
-}
-
-#[derive(Debug)]
-struct Transport {
-    client: HttpClient,
-    account: Connector,
 }
 
 impl Transport {
@@ -44,7 +38,7 @@ impl Transport {
         headers.insert("content-md5", checksum);
         let sha256 = headers.get("x-amz-content-sha256");
         let sha256 = sha256.and_then(|digits| hex::decode(digits).ok());
-        AwsAuthorizer::new(&self.account.credential, "s3", &self.account.region)
+        AwsAuthorizer::new(&self.credential, "s3", &self.region)
             .try_authorize(request, sha256.as_deref())
             .map_err(|error| HttpError::new(HttpErrorKind::Request, error))
     }
@@ -58,7 +52,7 @@ impl HttpService for Transport {
         }
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let lists_folders = parameters.any(|parameter| parameter.starts_with("delimiter="));
-        let response = self.client.execute(request).await?;
+        let response = self.client.call(request).await?;
         if response.status() != StatusCode::BAD_REQUEST && !lists_folders {
             return Ok(response);
         }
