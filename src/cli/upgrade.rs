@@ -36,7 +36,8 @@ pub struct UpgradeArgs {
     /// Do not save a snapshot first.
     #[arg(long)]
     pub no_snapshot: bool,
-    /// Continue even if an upgrade note affects the cluster, or if the cluster uses features that an older version does not support.
+    /// Continue even if an upgrade note affects the cluster, if the cluster uses features that an older version does not support, or
+    /// if a rotation of keys is unfinished.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -10,6 +10,8 @@ mod local;
 mod notes;
 mod preflight;
 mod remote;
+mod rollback;
+mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -48,7 +50,8 @@ pub struct Options {
     /// How long a machine must stay healthy before the next one is upgraded.
     pub settle: Duration,
     pub no_snapshot: bool,
-    /// Whether to continue even if an upgrade note affects the cluster, or the older version ignores features that the cluster uses.
+    /// Whether to continue even if an upgrade note affects the cluster, the older version ignores features that the cluster uses, or a
+    /// rotation of keys is unfinished.
     pub force: bool,
 }
 
@@ -82,6 +85,7 @@ pub async fn run(args: Options) -> Result<()> {
 }
 
 async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> Result<()> {
+    let remotes = &if args.rollback { rollback::select(remotes).await.context(UNCHANGED)? } else { remotes.to_vec() };
     let changes = plan(args, cluster, remotes).await.context(UNCHANGED)?;
     if changes.is_empty() {
         reinstall_previous(args, remotes).await?;
@@ -146,6 +150,9 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
     // The notes come first, because they also hold for a stopped cluster that skips versions.
     let has_obstacles = preflight::report(cluster, &changes).await?;
     changes.iter().try_for_each(Change::check_step)?;
+    for change in &changes {
+        rotation::check(change, args, None).await?;
+    }
     ensure!(!has_obstacles || args.force, "remove the obstacles that are listed above, or add --force");
     let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);
     ensure!(args.rollback || is_one_version, "the files contain different versions");

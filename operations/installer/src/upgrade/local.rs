@@ -12,7 +12,7 @@ use masters::version;
 use super::change::Change;
 use super::health::Machine;
 use super::remote::Remote;
-use super::{Options, UNCHANGED, prepare, reinstall_previous};
+use super::{Options, UNCHANGED, prepare, reinstall_previous, rotation};
 
 /// Rolls back this machine's service. `why` is the error that has prevented a rollback of the cluster. It is returned instead if the
 /// command may be meant for other machines than this one.
@@ -48,7 +48,7 @@ async fn switch(remote: Remote<'_>, args: &Options) -> Result<()> {
         println!("{name} runs that version already.");
         return Ok(());
     }
-    check(&change).await.context(UNCHANGED)?;
+    check(&change, args).await.context(UNCHANGED)?;
     println!("{name}: {} -> {}", change.from, change.to);
     if args.dry_run {
         return Ok(());
@@ -66,11 +66,12 @@ async fn switch(remote: Remote<'_>, args: &Options) -> Result<()> {
 }
 
 /// Rejects a rollback after which the master would not start, and one that could cost a serving cluster its quorum.
-async fn check(change: &Change<'_>) -> Result<()> {
+async fn check(change: &Change<'_>, args: &Options) -> Result<()> {
     change.check_step()?;
     let service = change.remote.machine.service;
     let data_dir = service.data_dir()?;
     version::check_saved_kubernetes(&data_dir, &change.to.version)?;
+    rotation::check(change, args, Some(&data_dir)).await?;
     let serves = if service == Service::WITNESS {
         crate::membership::witness_has_quorum(&data_dir).await
     } else if service == Service::SERVER {

@@ -16,7 +16,7 @@ use super::change::Change;
 use super::health::{Cluster, Machine};
 use super::notes::{self, Finding};
 use super::remote::Remote;
-use super::{AT_ONCE, features};
+use super::{AT_ONCE, features, rotation};
 
 /// The maximum number of subjects that are named for one note. The rest are only counted.
 const MAX_NAMED: usize = 20;
@@ -77,7 +77,11 @@ async fn of_machine(change: &Change<'_>, with_objects: bool) -> Result<Vec<Findi
 pub async fn answer(from: &Version, to: &Version, with_objects: bool) -> Result<()> {
     let service = Service::configured().next().context("no service of Xebec is installed")?;
     let machine = Machine::local(service)?;
-    let mut findings = notes::of_machine(Remote { machine: &machine, ssh: "" }, from, to).await?;
+    let remote = Remote { machine: &machine, ssh: "" };
+    let mut findings = notes::of_machine(remote, from, to).await?;
+    if to < from && rotation::is_unfinished(remote, Some(&service.data_dir()?)).await {
+        findings.push(Finding { stops: true, note: rotation::UNFINISHED.to_owned(), subject: machine.name.clone() });
+    }
     if with_objects {
         let client = ClusterAccess::at(&service.data_dir()?).client().await?;
         findings.extend(notes::of_objects(&client, from, to).await?);

@@ -140,6 +140,11 @@ impl Remote<'_> {
         Status::parse(self.run(&["inspect"]).await?.lines().last().unwrap_or_default())
     }
 
+    /// Returns the build that the machine has kept for a rollback, if it has one that runs.
+    pub async fn previous(self) -> Result<Option<Build>> {
+        Ok(self.lines(&["inspect-previous"]).await?.last().and_then(|line| Build::parse(line).ok()))
+    }
+
     /// Prepares the version to install on the remote machine: copies `file` to it, or selects the previously installed version if `file` is
     /// `None`. Checks that the binary runs, and returns its build information.
     pub async fn stage(self, file: Option<&Path>) -> Result<Build> {
@@ -265,6 +270,24 @@ mod tests {
         assert_eq!(listed(), format!("list:\n{}\n", token.display()));
         std::fs::write(&token, "secret").unwrap();
         assert_eq!(listed(), "list:\n");
+    }
+
+    #[test]
+    fn unfinished_key_rotation_is_listed_whether_or_not_the_service_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap();
+        let (store, mark) = (path.join("server/store"), path.join("server/key-rotation"));
+        std::fs::create_dir_all(path.join("server/tls/etcd")).unwrap();
+        std::fs::create_dir_all(&store).unwrap();
+        let mut service = Service::start(&path, &path, &store);
+        for (functions, data_dir) in [("", ""), ("STATE=dead SERVICE=0", path.to_str().unwrap())] {
+            service.functions = functions;
+            let listed = || String::from_utf8(service.run(["key-rotation", data_dir]).stdout).unwrap();
+            assert_eq!(listed(), "list:\n");
+            std::fs::write(&mark, "").unwrap();
+            assert_eq!(listed(), format!("list:\n{}\n", mark.display()));
+            std::fs::remove_file(&mark).unwrap();
+        }
     }
 
     /// Checks that a rollback converts the data while the service is stopped, and restarts the service even if the conversion fails. The

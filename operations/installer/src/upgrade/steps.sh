@@ -84,6 +84,10 @@ inspect)
     found=$(describe "$current") || found=
     echo "$state:$(property InvocationID) $found"
     ;;
+inspect-previous)
+    echo list:
+    describe "$program.previous" 2>/dev/null || true
+    ;;
 stage)
     flock "${program%/*}" rm -rf "$staged"
     mkdir "$staged"
@@ -132,6 +136,12 @@ missing-token)
     echo list:
     server=$(find_server)
     [ "$role" != server ] || [ -z "$server" ] || [ -s "$server/token" ] || echo "$server/token"
+    ;;
+key-rotation)
+    echo list:
+    # Only a service that runs has its data directory open.
+    { find_server; sed 's,$,/server,' "/etc/xebec/$role.data-dir" 2>/dev/null || true; echo "${argument:+$argument/server}"; } |
+        while read -r one; do [ -z "$one" ] || [ ! -e "$one/key-rotation" ] || echo "$one/key-rotation"; done
     ;;
 snapshot)
     server=$(find_server)

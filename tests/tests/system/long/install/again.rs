@@ -6,6 +6,7 @@ use tests::{FreshMachine, Network, binary, contains, eventually};
 use super::WAIT_TIMEOUT;
 
 const INSTALL: &str = "xebec install server --disable-agent --token 0123456789abcdef0123456789abcdef";
+const ROTATION: &str = "/var/lib/xebec/server/key-rotation";
 /// A script that keeps the installed binary as the previous one, and replaces it by another build whose service never starts.
 const BREAK: &str = r"
 cd /usr/local/bin; cp xebec xebec.previous; cp xebec next; echo >>next; mv next xebec
@@ -131,6 +132,10 @@ fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serv
     let [first, second, third] = [boot(&network, 1)?, boot(&network, 2)?, boot(&network, 3)?];
     first.run(INSTALL)?;
     first.run(BREAK)?;
+    first.run(&format!("touch {ROTATION}"))?;
+    contains(&first.fail("xebec upgrade --rollback")?, "again to completion")?;
+    contains(&first.run("xebec upgrade --rollback --dry-run --force")?, " -> ")?;
+    first.run(&format!("rm {ROTATION}"))?;
     contains(&first.run("xebec upgrade --rollback")?, "Only this machine is rolled back")?;
     first.run("xebec status --check api")?;
 
@@ -144,9 +149,20 @@ fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serv
     third.run("systemctl restart xebec-server")?;
     let rollback = "xebec upgrade --rollback --settle 0s";
     contains(&first.fail(&format!("{rollback} --skip master-2 --timeout 1s"))?, "would break quorum")?;
+    for (master, name) in [(&second, "master-2"), (&third, "master-3")] {
+        master.run(&format!("touch {ROTATION}"))?;
+        contains(&first.fail(rollback)?, &format!("{name}: a rotation of the root key or the server token"))?;
+        contains(&first.run(&format!("{rollback} --dry-run --force"))?, "2. master-3")?;
+        master.run(&format!("rm {ROTATION}"))?;
+    }
     let printed = first.run(rollback)?;
     contains(&printed, "1. master-2")?;
     ensure!(printed.matches(": healthy").count() == 2, "{printed}");
+
+    // As if the last upgrade had left this master out.
+    third.run(r"cd /usr/local/bin; printf '#!/bin/sh\necho xebec 0.1.0' >old; chmod +x old; mv old xebec.previous")?;
+    contains(&first.run(rollback)?, "master-3: stays on")?;
+    contains(&third.run("xebec --version")?, env!("CARGO_PKG_VERSION"))?;
     contains(&third.run("xebec uninstall; xebec uninstall --purge 2>&1")?, "xebec member remove NAME")
 }
 
