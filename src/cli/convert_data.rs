@@ -20,6 +20,6 @@ pub struct ConvertDataArgs {
 pub enum Release {
     #[value(name = "0.4")]
     Previous,
-    #[value(name = "0.5", alias = "0.6")]
+    #[value(name = "0.5", aliases = ["0.6", "0.7"])]
     Current,
 }

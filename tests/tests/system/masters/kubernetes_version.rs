@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, released_at, token, xebec};
+use tests::{Kubectl, Machine, Network, RELEASES, WEB, contains, eventually, ready_nodes, released_at, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The commit of release 0.4, the last one that offers no choice of the Kubernetes version.
-const V0_4: &str = "6a710e88";
-const V0_5: &str = "48be6ec9";
+/// The place in `RELEASES` of 0.4, the last release that offers no choice of the Kubernetes version.
+const V0_4: usize = 3;
 const CONTAINER: &str = "get pods -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 const KUBELET: &str = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
 
@@ -96,13 +95,19 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
     Ok(())
 }
 
-/// A rollback goes one version at a time, so what this build has stored reaches 0.4 through 0.5.
+/// A rollback goes one version at a time, so what this build has stored reaches 0.4 through every release in between.
 #[test]
 fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version() -> Result<()> {
-    let directories = [tempfile::tempdir()?, tempfile::tempdir()?];
-    let (Some(old), Some(between)) = (released_at(V0_4, &directories[0])?, released_at(V0_5, &directories[1])?) else {
-        return Ok(());
-    };
+    let (mut directories, mut programs) = (Vec::new(), Vec::new());
+    for commit in &RELEASES[V0_4..] {
+        let directory = tempfile::tempdir()?;
+        let Some(program) = released_at(commit, &directory)? else {
+            return Ok(());
+        };
+        directories.push(directory);
+        programs.push(program);
+    }
+    let old = programs.remove(0);
     let ends = |machine: &mut Machine| {
         let mut process = machine.process.take().context("not running")?;
         eventually("it ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
@@ -119,9 +124,14 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
             contains(&listing, r#""up": true"#)
         })
     };
+    let go_back_to_0_5 = |master: &mut Machine| {
+        programs.iter().enumerate().rev().try_for_each(|(at, program)| {
+            master.upgrade(program.clone())?;
+            start_has_ended(&format!("0.{}.", 5 + at))
+        })
+    };
     start_has_ended(env!("CARGO_PKG_VERSION"))?;
-    first.upgrade(between.clone())?;
-    start_has_ended("0.5.")?;
+    go_back_to_0_5(&mut first)?;
     let mut flags = joining(&first, "server", "--join")?;
     flags.push("--disable-agent".into());
     let host = network.host(12)?;
@@ -138,8 +148,7 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
     eventually("the version is lowered", WAIT_TIMEOUT, || {
         xebec(&kubeconfig, &["cluster", "kubernetes-version", "1.36"])
     })?;
-    first.upgrade(between)?;
-    start_has_ended("0.5.")?;
+    go_back_to_0_5(&mut first)?;
     first.roll_back(old)?;
     eventually("0.4 serves", WAIT_TIMEOUT, || contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4."))
 }

@@ -80,7 +80,8 @@ fn is_refused(mut machine: Machine) -> Result<()> {
         Ok(())
     })?;
     machine.process = None;
-    contains(&log(&machine)?, TAKEN)
+    contains(&log(&machine)?, TAKEN)?;
+    contains(&log(&machine)?, "kubectl delete node worker")
 }
 
 #[test]

@@ -66,6 +66,14 @@ fn master_data_and_snapshot_written_by_version_0_5_keep_their_journal_and_kubern
 }
 
 #[test]
+fn master_data_and_snapshot_written_by_version_0_6_keep_their_journal_and_kubernetes_version() -> Result<()> {
+    opens_with_its_snapshot("b104d60b", |kubectl| {
+        contains(&kubectl.run("get --raw /version")?, "v1.37.")?;
+        recorded_deletion_is_undone(kubectl)
+    })
+}
+
+#[test]
 fn data_is_not_converted_for_a_version_that_lacks_its_kubernetes_version() -> Result<()> {
     let master = Cluster::from_archive(&file("48be6ec9/server-data.tar.xz"))?;
     let converted = tests::convert_data(master.data_dir(), "0.4");
