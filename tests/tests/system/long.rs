@@ -1,4 +1,4 @@
-//! The long-running tests, with one module for each part of `make test-long`. `make test` does not run them.
+//! The long-running tests, with one module for each part of `make test-long`. `make test-all` does not run them.
 
 mod cargo_install;
 mod clients;

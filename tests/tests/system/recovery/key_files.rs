@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use tests::{Network, contains, eventually, xebec};
 
 use super::restore::{WAIT_TIMEOUT, master, on, problems, start, three_masters};
+use crate::masters::continuous_backup::prepare;
 
 pub(crate) const FILES: [&str; 12] = [
     "tls/ca.crt",
@@ -74,9 +75,8 @@ fn master_with_a_wrong_token_leaves_the_clusters_keys_alone_until_the_token_is_c
         fs::write(server.join("token"), tests::token(&first.kubeconfig(), &["create", "--role=server"])?)?;
         start(&mut third)?;
         eventually("the wrong token is reported", WAIT_TIMEOUT, || contains(&problems(&third)?, "does not decrypt"))?;
-        let (snapshot, elsewhere) = (on(&first, &["snapshot", "save"])?, tempfile::tempdir()?);
-        let data_dir = format!("--data-dir={}", elsewhere.path().display());
-        xebec(&first.kubeconfig(), &["cluster", "restore", &snapshot, "--token", right.trim(), &data_dir])?;
+        let spare = prepare(&network, 20 + u8::from(is_rotated), "spare", &[])?;
+        on(&spare, &["cluster", "restore", &on(&first, &["snapshot", "save"])?, "--token", right.trim()])?;
         if is_rotated {
             on(&third, &["token", "rotate-server"])?;
         } else {
