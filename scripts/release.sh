@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(notes advisories gate package platforms costs reference checksums)
+all=(notes advisories gate long package platforms costs reference checksums)
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 archive=dist/xebec-$version-$(uname -m).tar.gz
 # Names the commit of the packages, once all are written.
@@ -27,7 +27,7 @@ require_tagged_commit() {
         fail "CHANGELOG.md calls $version unreleased: remove that word from the heading, commit, and move the tag"
 }
 
-# What the step `package` needs. It is checked first, because the gate before that step takes an hour.
+# What the step `package` needs. It is checked first, because the tests before that step take hours.
 require_inputs_of_package() {
     ! compgen -G 'dist/xebec[-_]*' >/dev/null ||
         fail "dist/ has files of an earlier build, which would be published too: remove them, or name the steps after 'package' in STEPS"
@@ -68,7 +68,11 @@ step_gate() {
     provide_test_data
     .ci/run
     make test-all
-    make test-long PARTS=slow
+}
+
+step_long() {
+    provide_test_data
+    make test-long
 }
 
 step_package() {

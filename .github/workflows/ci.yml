@@ -7,6 +7,8 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+  # A release needs the long parts too.
+  workflow_call:
 
 permissions:
   contents: read
@@ -40,7 +42,7 @@ jobs:
 
   # Builds the last release once for all long parts, which take it from the cache.
   last-release:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -49,6 +51,18 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
+
+  all:
+    needs: last-release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - uses: ./.github/actions/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-all
 
   coverage:
     needs: last-release
@@ -101,6 +115,7 @@ jobs:
           - chaos-distance
           - chaos-nodes
           - chaos-operations
+          - chaos-operator
     steps:
       - uses: actions/checkout@v4
         with:

@@ -59,6 +59,11 @@ jobs:
       - uses: ./.github/actions/test-data
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make release STEPS=gate
 
+  # The step `long`, with a job for each part.
+  long:
+    needs: notes
+    uses: ./.github/workflows/ci.yml
+
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
@@ -134,7 +139,7 @@ jobs:
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make release STEPS=reference
 
   publish:
-    needs: [gate, advisories, test-packages, costs, reference]
+    needs: [gate, long, advisories, test-packages, costs, reference]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

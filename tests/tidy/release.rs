@@ -12,7 +12,7 @@ const SETUP: &str = r#"
     printf '#!/bin/sh\necho the gate ran >&2\n' >.ci/run
     mkdir -p xebec/bin && printf '#!/bin/sh\necho xebec 9.0.0\n' >xebec/bin/xebec && chmod +x .ci/run xebec/bin/xebec
     printf 'kubectl check-costs:\npackage:\n\tmkdir -p dist; tar -czf dist/xebec-9.0.0-$$(uname -m).tar.gz xebec; $(DURING_BUILD)\n' >Makefile
-    printf 'test-all:\n\ttest "$(FAILING_PART)" != all\ntest-long:\n\ttest -z "$(filter $(FAILING_PART),$(PARTS))"\n' >>Makefile
+    printf 'test-all:\n\ttest "$(FAILING_PART)" != all\ntest-long:\n\ttest "$(FAILING_PART)" != long\n' >>Makefile
     echo 'install_packages() { :; }' >>scripts/tools.sh
     git init --quiet && git config user.name test && git config user.email test@example.com
     git add . && git commit --quiet --message release && git tag v9.0.0
@@ -54,8 +54,8 @@ fn release_checks_the_inputs_of_its_build_before_the_gate() {
 fn release_builds_no_packages_if_a_test_outside_the_gate_fails() {
     let repository = Repository::new("slow", SETUP);
     assert!(!repository.run("FAILING_PART=all scripts/release.sh gate package").status.success());
-    assert!(!repository.run("FAILING_PART=slow scripts/release.sh gate package").status.success());
-    repository.succeeds("test ! -e dist; FAILING_PART=soak scripts/release.sh gate package");
+    assert!(!repository.run("FAILING_PART=long scripts/release.sh gate long package").status.success());
+    repository.succeeds("test ! -e dist; scripts/release.sh gate long package");
 }
 
 #[test]
