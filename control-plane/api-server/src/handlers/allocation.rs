@@ -1,7 +1,8 @@
 //! Allocates the addresses and ports of Services, in the same transaction as the Service's write.
 //!
 //! An address is allocated by creating its IPAddress object, and a node port by creating a key of its own, so two Services that want the
-//! same one cannot both commit. Other kinds have no allocations.
+//! same one cannot both commit. Other kinds have no allocations. Validating admission sees the result, and a Service that it rejects
+//! has allocated nothing.
 //!
 //! Upstream: `pkg/registry/core/service/storage/alloc.go`.
 
@@ -60,6 +61,11 @@ pub(crate) struct Requested(Option<Value>);
 impl Requested {
     pub fn of(resource: &Resource, object: &Value) -> Self {
         Self(resource.is("", "services").then(|| object["spec"].clone()))
+    }
+
+    /// Returns whether [`plan`] has filled anything in.
+    pub fn differs_from(&self, object: &Value) -> bool {
+        self.0.as_ref().is_some_and(|spec| *spec != object["spec"])
     }
 
     pub fn restore(self, object: &mut Value) {

@@ -14,7 +14,7 @@ mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) use defaulting::{apply_defaults, with_defaults};
+pub(crate) use defaulting::{apply_defaults, is_stored_in, with_defaults};
 pub(crate) use info::CrdInfo;
 pub(crate) use state::CrdState;
 pub(crate) use view::View;

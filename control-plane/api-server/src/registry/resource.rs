@@ -12,7 +12,7 @@ use serde_json::Value;
 use validation::{RestStrategy, StrategyOptions, strategy_for, strategy_options_for};
 
 use crate::registry::conversion::{Conversion, CustomVersions, conversion_for};
-use crate::registry::crd::{CrdState, View, with_defaults};
+use crate::registry::crd::{CrdState, View, is_stored_in, with_defaults};
 use crate::registry::types::Types;
 use crate::storage::cache::{CachedObject, Caches, GrowthBudget, KindCache};
 use crate::storage::codec;
@@ -157,12 +157,16 @@ impl Resource {
         let Types::Custom(version) = &self.types else {
             return Ok(objects);
         };
-        let stored = match &self.conversion {
-            Some(Conversion::Custom { stored, .. }) => stored,
-            _ => version,
+        // Without a conversion, the objects are served as they are returned here.
+        let (kept, stored) = match (&self.conversion, &self.versions) {
+            (Some(Conversion::Custom { stored, .. }), Some(all)) => (&all.spec.versions[..], stored),
+            _ => (&[][..], version),
         };
         let mut budget = GrowthBudget::default();
-        let present = objects.into_iter().map(|o| with_defaults(stored, &o, &mut budget).unwrap_or(o));
+        let present = objects.into_iter().map(|object| {
+            let version = kept.iter().find(|version| is_stored_in(version, &object)).unwrap_or(stored);
+            with_defaults(version, &object, &mut budget).unwrap_or(object)
+        });
         Ok(present.collect())
     }
 

@@ -349,3 +349,33 @@ async fn mutating_admission_sees_the_labels_that_a_job_takes_from_its_template()
     let created = cluster.post("/apis/batch/v1/namespaces/default/jobs", &job).await;
     assert_eq!(created["metadata"]["labels"], json!({"app": "a", "team": "red"}));
 }
+
+#[tokio::test]
+async fn policy_sees_a_service_with_its_addresses_and_node_ports_and_a_rejected_one_keeps_none() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let cluster = Cluster::start().await;
+    let spec = json!({
+        "matchConstraints": constraints("", "services"),
+        "validations": [
+            {"expression": "object.spec.clusterIP != 'None' && object.spec.ipFamilies == ['IPv4']", "message": "headless"},
+            {"expression": "object.spec.ports.all(port, !has(port.nodePort))", "message": "has a node port"},
+        ],
+    });
+    enforce(&cluster, "validating", "closed", spec, json!({})).await;
+    let service = |kind: &str, address: &str| {
+        let spec = json!({"type": kind, "clusterIP": address, "ports": [{"port": 80}]});
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec})
+    };
+    let dry_run = format!("{SERVICES}?dryRun=All");
+    let address =
+        create(&cluster, &dry_run, &service("ClusterIP", "")).await.expect("admitted")["spec"]["clusterIP"].take();
+    let address = address.as_str().expect("an address");
+    for path in [SERVICES, &dry_run] {
+        refused(create(&cluster, path, &service("NodePort", address)).await, 422, "has a node port");
+    }
+    cluster.post(SERVICES, &service("ClusterIP", address)).await;
+    for query in ["", "?dryRun=All"] {
+        let (path, patch) = (format!("{SERVICES}/web{query}"), json!({"spec": {"type": "NodePort"}}));
+        refused(cluster.ask(Verb::Patch, &path, MERGE, &patch).await, 422, "has a node port");
+    }
+}

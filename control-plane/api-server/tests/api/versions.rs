@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Map, Value, json};
 
-use super::custom::{CRDS, define};
+use super::custom::{CRDS, define, until};
 use super::server::{Server, start, start_over};
 
 /// The names that the test resource's four fields have in each of its three API versions. `v3` swaps two names of `v1`.
@@ -282,4 +282,36 @@ async fn built_in_kinds_track_field_owners_across_versions() {
     let refused = apply(&server, &path("v2"), "fieldManager=other", &new).await;
     let message = refused.expect_err("a conflict").message;
     assert!(message.ends_with(".spec.targetCPUUtilizationPercentage"), "{message}");
+}
+
+#[tokio::test]
+async fn without_a_webhook_an_object_is_pruned_and_defaulted_by_the_version_that_it_is_stored_in() {
+    let store = MemoryStore::default();
+    let server = start_over(store.clone(), Vec::new()).await;
+    let crd = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "links.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Namespaced", "versions": versions(0)[..1],
+            "names": {"plural": "links", "kind": "Link"},
+        },
+    });
+    define(&server, &crd).await;
+    server.post(&collection(0), &link(0, "a", &[(0, 1), (2, 2)].into())).await.expect("created");
+    let mut changed = versions(1);
+    changed[1]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["anchor"]["default"] = 9.into();
+    change_crd(&server, "", json!({"spec": {"versions": changed}})).await;
+    let restarted = start_over(store.clone(), Vec::new()).await;
+    for server in [&server, &restarted] {
+        for (version, spec) in [(1, json!({"port": 2})), (0, json!({"host": 1, "port": 2}))] {
+            let object = until(server, &format!("{}/a", collection(version)), Result::is_ok).await;
+            let listed = server.get(&collection(version)).await.expect("listed")["items"][0].take();
+            for object in [object, listed] {
+                assert_eq!((&object["apiVersion"], &object["spec"]), (&json!(api_version(version)), &spec));
+            }
+        }
+    }
+    server.merge(&format!("{}/a", collection(1)), &json!({})).await.expect("migrated");
+    let (migrated, _) = stored(&store, "a").await;
+    assert_eq!((&migrated["apiVersion"], &migrated["spec"]["host"]), (&json!(api_version(1)), &Value::Null));
 }

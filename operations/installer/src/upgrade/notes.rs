@@ -14,6 +14,7 @@ use super::remote::Remote;
 
 const V0_5: Version = Version::new(0, 5, 0);
 const V0_6: Version = Version::new(0, 6, 0);
+const V0_7: Version = Version::new(0, 7, 0);
 
 /// A change of behaviour that can harm a cluster which is not prepared for it.
 struct Note {
@@ -129,6 +130,27 @@ static NOTES: &[Note] = &[
         stops: true,
         text: "a new pod can have at most 10,000 environment variables, so these could not be replaced",
         affects: Affects::Objects(&["/api/v1/pods"], objects::has_too_many_variables),
+    },
+    Note {
+        since: V0_7,
+        stops: false,
+        text: "validating admission sees a Service's cluster IPs, IP families and node ports, so check",
+        affects: Affects::Objects(
+            &[
+                "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
+                "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+            ],
+            objects::validates_services,
+        ),
+    },
+    Note {
+        since: V0_7,
+        stops: false,
+        text: "a custom resource has the fields and defaults of the version that it is stored in, which may be older for",
+        affects: Affects::Objects(
+            &["/apis/apiextensions.k8s.io/v1/customresourcedefinitions"],
+            objects::has_older_objects_and_no_webhook,
+        ),
     },
 ];
 

@@ -142,14 +142,18 @@ async fn insert(
     resource.forget_empty(&mut object, &empty);
     attributes.name = object.name().to_owned();
     let mut stored = admission_chain::show(&mut attributes, resource, object);
-    core.validate(&attributes).await?;
-    require_no_version(created(&mut stored, &mut attributes), dry_run)?;
     let mut names = 1;
     for attempt in 0..allocation::PLANS_LIMIT {
-        let settled = core.settle(&attributes).await?;
         let object = created(&mut stored, &mut attributes);
         let requested = allocation::Requested::of(resource, object);
         let mut extra_ops = allocation::plan(core, resource, None, Some(object), attempt)?;
+        // Admission judges the addresses and ports that will be stored, and a retry may choose others.
+        if attempt == 0 || requested.differs_from(object) {
+            core.validate(&attributes).await?;
+        }
+        require_no_version(created(&mut stored, &mut attributes), dry_run)?;
+        let settled = core.settle(&attributes).await?;
+        let object = created(&mut stored, &mut attributes);
         core.add_extra_ops(&mut extra_ops, &settled)?;
         let name = object.name().to_owned();
         let key = resource.key(&cx.info.namespace, &name);

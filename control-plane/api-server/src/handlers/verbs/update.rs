@@ -18,7 +18,7 @@ use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, decoding, render};
 use crate::handlers::preconditions::{self, Field};
 use crate::handlers::unparsed::Unparsed;
-use crate::handlers::write::Outcome;
+use crate::handlers::write::{ExtraOps, Outcome};
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
@@ -265,7 +265,7 @@ async fn attempt_update(
     current: &Arc<CachedObject>,
     attempt: usize,
 ) -> Result<Outcome, Status> {
-    let attributes = admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
+    let mut attributes = admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
     let json = current.json();
     let draft = change
         .on_unparsed(resource, current)
@@ -275,14 +275,18 @@ async fn attempt_update(
         Some(draft) => draft,
         None => Draft::parsed(cx, resource, path, change, current).await?,
     };
-    let (mut object, settled) = match path {
-        UpdatePath::Admitted => (stored(resource, object), Vec::new()),
-        _ => {
-            let shown = served_old.clone();
-            validated(core, cx, resource, path, attributes, object, &old, shown).await?
-        }
+    let mut object = match path {
+        UpdatePath::Admitted => stored(resource, object),
+        _ => admitted(core, cx, resource, path, &mut attributes, object, &old, served_old.clone()).await?,
     };
-    if delete_steps::is_finished(resource, &object, &old) {
+    let is_finished = delete_steps::is_finished(resource, &object, &old);
+    let mut extra_ops = if is_finished {
+        ExtraOps::default()
+    } else {
+        allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?
+    };
+    let (mut object, settled) = validated(core, resource, path, attributes, object).await?;
+    if is_finished {
         let outcome = delete_steps::finish(core, cx, resource, current, &old, dry_run).await?;
         if !matches!(outcome, Outcome::Done(_)) {
             return Ok(outcome);
@@ -293,7 +297,6 @@ async fn attempt_update(
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
     }
-    let mut extra_ops = allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?;
     core.add_extra_ops(&mut extra_ops, &settled)?;
     if matches!(change, Change::Apply(_)) {
         keep_timestamps(&mut object, &old);
@@ -335,17 +338,17 @@ fn keep_timestamps(object: &mut Value, old: &Value) {
     }
 }
 
-/// Runs admission, preparation and validation on the requested object, and returns the object to store.
-async fn validated(
+/// Runs mutating admission, preparation and validation on the requested object.
+async fn admitted(
     core: &Core,
     cx: &Context,
     resource: &Resource,
     path: UpdatePath,
-    mut attributes: Attributes,
+    attributes: &mut Attributes,
     mut object: Value,
     old: &Value,
     served_old: Arc<Value>,
-) -> Result<(Value, Vec<CommitPlan>), Status> {
+) -> Result<Value, Status> {
     let body = match path {
         UpdatePath::Body(body) => Some(body),
         _ => None,
@@ -355,7 +358,7 @@ async fn validated(
         None => (std::mem::take(&mut object), served_old.clone()),
     };
     (attributes.object, attributes.old) = (Some(shown), Some(shown_old));
-    core.admit(&mut attributes).await?;
+    core.admit(attributes).await?;
     let admitted = attributes.object.take().unwrap_or_default();
     object = match body {
         Some(body) => (body.set)(resource, &object, &admitted)?,
@@ -371,12 +374,24 @@ async fn validated(
     }
     prepared(cx, resource, path, &mut object, old)?;
     resource.forget_empty(&mut object, &empty);
-    let kept = match body {
-        Some(body) => {
+    Ok(object)
+}
+
+/// Runs validating admission on the object to store, and returns it with the plans for its commit.
+async fn validated(
+    core: &Core,
+    resource: &Resource,
+    path: UpdatePath,
+    mut attributes: Attributes,
+    object: Value,
+) -> Result<(Value, Vec<CommitPlan>), Status> {
+    let kept = match path {
+        UpdatePath::Admitted => return Ok((object, Vec::new())),
+        UpdatePath::Body(body) => {
             attributes.object = Some((body.of)(resource, &object)?);
             Some(object)
         }
-        None => admission_chain::show(&mut attributes, resource, object),
+        _ => admission_chain::show(&mut attributes, resource, object),
     };
     core.validate(&attributes).await?;
     let settled = core.settle(&attributes).await?;

@@ -1,4 +1,4 @@
-//! Applies the current schema's defaults and pruning to the objects in a cache.
+//! Applies the current defaults and pruning to the objects in a cache, each by the version that it is stored in.
 //!
 //! Upstream does this on every read. Here a cache holds objects as clients get them, so that lists and watches need not parse them. The
 //! objects are processed when their CRD changes, and when they are read from the store.
@@ -17,12 +17,12 @@ use crate::storage::store::Revision;
 /// the store. A CRD that was never changed has no such objects.
 pub(crate) fn apply_defaults(crd: &CrdInfo) {
     let was_changed = crd.object.field("metadata.generation").is_some_and(|generation| generation != "1");
+    let has_webhook = !matches!(crd.spec.conversion, Conversion::None);
     match crd.spec.storage_version() {
         Some(version) if was_changed => crd.cache.present(Some(Arc::new(CurrentSchema {
-            version: version.clone(),
-            versions: crd.spec.versions.clone(),
+            kept: if has_webhook || crd.is_mixed { crd.spec.versions.clone() } else { Vec::new() },
+            fallback: (!has_webhook).then(|| version.clone()),
             since: crd.object.revision,
-            has_webhook: !matches!(crd.spec.conversion, Conversion::None),
         }))),
         _ => crd.cache.present(None),
     }
@@ -30,12 +30,12 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
 
 #[derive(Debug)]
 struct CurrentSchema {
-    /// The CRD's storage version.
-    version: Arc<Version>,
-    versions: Vec<Arc<Version>>,
+    /// The versions in which objects stay until somebody asks for them in another.
+    kept: Vec<Arc<Version>>,
+    /// The version that all other objects get: the storage version, unless only a webhook can convert them.
+    fallback: Option<Arc<Version>>,
     /// The revision of the CRD. Later objects were written under this schema.
     since: Revision,
-    has_webhook: bool,
 }
 
 impl Presentation for CurrentSchema {
@@ -46,19 +46,14 @@ impl Presentation for CurrentSchema {
         // An earlier schema may have pruned what this one keeps.
         let reverted = as_stored(object);
         let stored = reverted.as_deref().unwrap_or(object);
-        // What a webhook has to convert stays in its version until somebody asks for it.
-        let version = if self.has_webhook {
-            self.versions.iter().find(|version| is_stored_in(version, stored))
-        } else {
-            Some(&self.version)
-        };
+        let version = self.kept.iter().find(|version| is_stored_in(version, stored)).or(self.fallback.as_ref());
         let shown = version.and_then(|version| with_defaults(version, stored, budget));
         shown.or(reverted).filter(|shown| shown.json() != object.json())
     }
 }
 
 /// Returns whether both the cache and the store have the object in `version`.
-pub(super) fn is_stored_in(version: &Version, object: &CachedObject) -> bool {
+pub(crate) fn is_stored_in(version: &Version, object: &CachedObject) -> bool {
     object.field("apiVersion").as_deref() == Some(&version.api_version)
         && object.reverse_patch.as_deref().is_none_or(|patch| scan::find(patch, &["apiVersion"]).is_none())
 }

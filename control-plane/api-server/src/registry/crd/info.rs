@@ -8,6 +8,7 @@ use features::Features;
 use serde_json::Value;
 use structural::{Crd, Version, condition};
 
+use super::defaulting::is_stored_in;
 use super::{CrdState, View};
 use crate::registry::Resource;
 use crate::registry::conversion::{Conversion, Converter, CustomVersions};
@@ -24,6 +25,8 @@ pub(crate) struct CrdInfo {
     pub cache: Arc<KindCache>,
     /// Whether the CRD's objects would be stored under a built-in kind's key prefix. Such a CRD is not served.
     pub is_reserved: bool,
+    /// Whether the cache has objects that are stored in another version than the storage version.
+    pub is_mixed: bool,
     /// The resource of each served version of the CRD, with the preferred version first. It is empty until the CRD's names are accepted.
     pub served: Vec<Arc<Resource>>,
     /// The CRD's API resource in the storage version. That version is not necessarily served.
@@ -49,10 +52,13 @@ impl CrdInfo {
         } else {
             caches.at_prefix(&key_prefix)
         };
-        let mut crd =
-            Self { cache, is_reserved, crd_state: Arc::new(crd_state), served: Vec::new(), stored: None, object, spec };
-        let stored = crd.spec.storage_version().cloned();
-        let Some(stored) = stored.filter(|_| !is_reserved) else {
+        let stored = spec.storage_version().cloned().filter(|_| !is_reserved);
+        let is_mixed = stored
+            .as_ref()
+            .is_some_and(|stored| cache.all(&Scope::everything()).iter().any(|object| !is_stored_in(stored, object)));
+        let crd_state = Arc::new(crd_state);
+        let mut crd = Self { cache, is_reserved, is_mixed, crd_state, served: Vec::new(), stored: None, object, spec };
+        let Some(stored) = stored else {
             return crd;
         };
         let state = format!("{} {}", value.uid(), value.generation());
@@ -65,7 +71,8 @@ impl CrdInfo {
             let kind = kind(&crd.spec, version, &stored, &state, &prefix);
             crd.resource(kind, version, &stored, &all, features)
         };
-        let is_plain = converter.is_none() || crd.holds_only(&stored, value);
+        // An old version may have been removed from `storedVersions` too early, so the cached objects count too.
+        let is_plain = !is_mixed && value.list(&["status", "storedVersions"]).len() <= 1;
         let served = |version: &Arc<Version>| {
             let resource = resource(version);
             Arc::new(match &converter {
@@ -90,13 +97,6 @@ impl CrdInfo {
         crd
     }
 
-    /// Returns whether all objects of this CRD are stored in the API version `stored`. It checks the cached objects as well as the CRD's
-    /// `status.storedVersions`, because an old version may have been removed from that list too early.
-    fn holds_only(&self, stored: &Version, spec: &Value) -> bool {
-        spec.list(&["status", "storedVersions"]).len() <= 1
-            && self.cache.all(&Scope::everything()).iter().all(|object| super::defaulting::is_stored_in(stored, object))
-    }
-
     fn resource(
         &self,
         kind: Kind,
@@ -105,7 +105,7 @@ impl CrdInfo {
         all: &Arc<CustomVersions>,
         features: Features,
     ) -> Resource {
-        let conversion = (version.name != stored.name)
+        let conversion = (version.name != stored.name || self.is_mixed && all.converter.is_none())
             .then(|| Conversion::Custom { served: version.clone(), stored: stored.clone() });
         Resource {
             kind: Arc::new(kind),
@@ -136,9 +136,11 @@ impl CrdInfo {
             && self.has_same_definition(object)
     }
 
-    /// Returns whether `next` is the same CRD with the same `spec`, so that it presents the stored objects in the same way.
+    /// Returns whether `next` is the same CRD with the same `spec` and versions in use, so that it presents the stored objects in the same way.
     pub fn has_same_spec(&self, next: &Self) -> bool {
-        next.spec.uid == self.spec.uid && part(&self.object.json(), &["spec"]) == part(&next.object.json(), &["spec"])
+        next.spec.uid == self.spec.uid
+            && next.is_mixed == self.is_mixed
+            && part(&self.object.json(), &["spec"]) == part(&next.object.json(), &["spec"])
     }
 
     fn has_same_definition(&self, object: &CachedObject) -> bool {

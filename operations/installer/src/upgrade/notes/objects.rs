@@ -172,11 +172,42 @@ pub fn limits_roles(quota: &Value) -> bool {
     names.into_iter().any(|name| quota["spec"]["hard"][name].is_string())
 }
 
+/// Returns whether a policy or a webhook configuration has a rule that matches Services.
+pub fn validates_services(object: &Value) -> bool {
+    let of_webhooks = object.list(&["webhooks"]).iter().flat_map(|webhook| webhook.list(&["rules"]));
+    let mut rules = of_webhooks.chain(object.list(&["spec", "matchConstraints", "resourceRules"]));
+    let has = |rule: &Value, field, wanted: &[&str]| {
+        rule.list(&[field]).iter().any(|one| wanted.iter().any(|name| one == name))
+    };
+    rules.any(|rule| {
+        has(rule, "apiGroups", &["", "*"]) && has(rule, "resources", &["services", "services/*", "*", "*/*"])
+    })
+}
+
+pub fn has_older_objects_and_no_webhook(crd: &Value) -> bool {
+    crd.list(&["status", "storedVersions"]).len() > 1 && crd["spec"]["conversion"]["strategy"] != "Webhook"
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn policy_or_webhook_is_affected_if_it_matches_services() {
+        for (group, resource, is_affected) in
+            [("", "services", true), ("*", "*", true), ("", "pods", false), ("a.b", "*", false)]
+        {
+            let rules = json!([{"apiGroups": [group], "resources": [resource]}]);
+            for object in [
+                json!({"webhooks": [{"rules": rules}]}),
+                json!({"spec": {"matchConstraints": {"resourceRules": rules}}}),
+            ] {
+                assert_eq!(validates_services(&object), is_affected, "{object}");
+            }
+        }
+    }
 
     fn certificate(last_year: i32) -> String {
         let mut params = rcgen::CertificateParams::default();
