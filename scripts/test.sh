@@ -47,6 +47,7 @@ if [ $# = 0 ]; then
     cargo test --profile quick "${documented[@]}" --doc --quiet >"$reports/doc.txt" 2>&1 || { status=$?; cat "$reports/doc.txt"; }
 fi
 
+grep -qs '<testcase' "$reports"/{tests,simulation}.xml || { echo "error: no test has run" >&2; status=1; }
 scripts/test-summary.py "$XEBEC_SKIPPED" "$reports"/{tests,simulation}.xml || status=$?
 echo "==> The duration of every test is in $reports"
 if [ -s "$XEBEC_DEBUG_TEXT" ]; then

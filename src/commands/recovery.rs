@@ -121,8 +121,10 @@ async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {
     let server = existing(master)?;
     // Any other master is stopped before the command.
     let was_ready = master.is_service() && admin::status::is_ready(&ClusterAccess::at(&master.data_dir)).await;
+    let (folder, needs_survey) = (server.clone(), master.is_service() && !was_ready && !accepts_loss);
+    let had_quorum = needs_survey && spawn_blocking(move || masters::others_have_quorum(&folder)).await??;
     let reset = move || {
-        let recovered = masters::reset_store(&server, Assurance { was_ready, accepts_loss })?;
+        let recovered = masters::reset_store(&server, Assurance { was_ready, had_quorum, accepts_loss })?;
         println!("This master is the cluster's only one.");
         recovered.iter().for_each(print_next_steps);
         Ok(())

@@ -34,3 +34,14 @@ fn same_files_get_the_same_draw_whatever_is_committed() {
         done"#
     ));
 }
+
+#[test]
+fn every_module_of_long_tests_is_in_a_part_of_make_test_long() {
+    Repository::new("long-parts", SETUP).succeeds(
+        r#"cd "$SOURCES"
+        for module in $(sed -n 's/^mod \(.*\);/\1/p' tests/tests/system/long.rs); do
+            grep -qF "default-filter = 'test(/^long::$module::/)'" .config/nextest.toml
+            grep -q "^all=(.*[ (]${module//_/-}[ )]" scripts/test-long.sh
+        done"#,
+    );
+}

@@ -21,6 +21,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 const UNCHANGED: &str = "nothing was changed";
 
 /// A master at the address in its heartbeat.
+#[derive(Clone)]
 struct Master {
     name: String,
     client: Client,
@@ -68,15 +69,14 @@ pub async fn rotate_server_token(cluster: &ClusterAccess, client: &Client) -> Re
 }
 
 async fn rotate(cluster: &ClusterAccess, client: &Client, token: Option<JoinToken>, command: &str) -> Result<()> {
-    let first = Master { name: "the master".to_owned(), client: client.clone() };
     let id = format!("/{}", BootstrapToken::random().secret);
-    let (masters, begin) = prepare(cluster, client, &id, token.as_ref()).await.context(UNCHANGED)?;
+    let Prepared { masters, first, begin } = prepare(cluster, client, &id, token.as_ref()).await.context(UNCHANGED)?;
     let carry_out = async {
         let begun: Begun = first.call(Method::POST, &format!("{id}/begin"), serde_json::to_vec(&begin)?).await?;
         token.iter().for_each(|token| print_tokens(token, &begun.pre_shared_tokens));
         // The first may only complete a rotation whose key is stored under the former root key.
-        rotate_data_key(client).await?;
-        rotate_data_key(client).await?;
+        rotate_data_key(&first.client).await?;
+        rotate_data_key(&first.client).await?;
         first.call::<IgnoredAny>(Method::POST, &format!("{id}/finish"), begun.root_key).await?;
         forget(&masters, &id).await
     };
@@ -95,13 +95,15 @@ fn print_tokens(token: &JoinToken, replaced: &[Scope]) {
     }
 }
 
+struct Prepared {
+    masters: Vec<Master>,
+    /// The master whose keys the rotation starts from.
+    first: Master,
+    begin: Begin,
+}
+
 /// Tells every master of the rotation, once all have responded.
-async fn prepare(
-    cluster: &ClusterAccess,
-    client: &Client,
-    id: &str,
-    token: Option<&JoinToken>,
-) -> Result<(Vec<Master>, Begin)> {
+async fn prepare(cluster: &ClusterAccess, client: &Client, id: &str, token: Option<&JoinToken>) -> Result<Prepared> {
     let mut masters = Vec::new();
     for member in member::list(client).await?.members.into_iter().filter(|member| !member.witness) {
         let name = if member.name.is_empty() { format!("the joining master {}", member.id) } else { member.name };
@@ -112,6 +114,13 @@ async fn prepare(
     }
     let found: Vec<Readiness> = try_join_all(masters.iter().map(|master| master.call(Method::GET, "", ""))).await?;
     let revision = found.iter().map(|master| master.revision).min().context("the cluster has no master")?;
+    let mut first = Master { name: "the master".to_owned(), client: client.clone() };
+    // A master that cannot decrypt the stored keys may have missed a rotation, which its keys would undo.
+    if !first.call::<Readiness>(Method::GET, "", "").await?.has_stored_keys
+        && let Some((other, _)) = masters.iter().zip(&found).find(|(_, found)| found.has_stored_keys)
+    {
+        first = other.clone();
+    }
     let token = token.map(ToString::to_string).unwrap_or_default();
     let told = join_all(masters.iter().map(|master| master.call::<IgnoredAny>(Method::PUT, id, token.clone()))).await;
     if let Some(error) = told.into_iter().find_map(Result::err) {
@@ -119,7 +128,8 @@ async fn prepare(
         let _ = forget(&masters, id).await;
         return Err(error);
     }
-    Ok((masters, Begin { masters: found.into_iter().map(|master| master.member).collect(), revision }))
+    let begin = Begin { masters: found.into_iter().map(|master| master.member).collect(), revision };
+    Ok(Prepared { masters, first, begin })
 }
 
 async fn forget(masters: &[Master], id: &str) -> Result<()> {

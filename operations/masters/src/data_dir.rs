@@ -54,6 +54,11 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
     version.map(Some).with_context(|| format!("cannot read {}", path.display()))
 }
 
+/// Returns whether `folder`, such as `DATA_DIR/server`, is known to have last been used by a version before `version`.
+pub(crate) fn was_last_used_before(folder: &Path, version: &Version) -> bool {
+    recorded(folder).is_ok_and(|last| last.is_some_and(|last| last < *version))
+}
+
 /// Creates the subdirectory `part` (`server`, `agent` or `witness`) of the data directory. Returns a file that holds a shared lock: the
 /// data directory counts as in use while that file is open.
 pub fn open(data_dir: &Path, part: &str) -> Result<File> {
@@ -65,7 +70,7 @@ pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     // Certificates may have to be renewed before the store is opened.
     raft_store::release_reserve_for_start(&folder.join("store"));
     // An older version does not keep that file current.
-    if recorded(&folder)?.is_some_and(|last| last < Version::new(0, 4, 0))
+    if was_last_used_before(&folder, &Version::new(0, 4, 0))
         && matches!(LastStart::read(&folder), LastStart::Ran { .. })
     {
         atomic_file::remove(&folder.join(last_start::FILE))?;

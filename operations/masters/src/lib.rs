@@ -79,7 +79,7 @@ pub use options::Options;
 pub use peers::has_recorded_peers;
 pub use rejoin::{is_requested as is_rejoin_requested, request as request_rejoin};
 pub use reset::restore::Restore;
-pub use reset::{Assurance, Recovered, reset as reset_store};
+pub use reset::{Assurance, Recovered, others_have_quorum, reset as reset_store};
 pub use versions::Versions;
 
 /// The path under which masters join, are listed and removed.

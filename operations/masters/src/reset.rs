@@ -41,8 +41,17 @@ pub struct Recovered {
 pub struct Assurance {
     /// Whether the master was ready when the command began, and so had every write.
     pub was_ready: bool,
+    /// Whether the other members had a quorum at that time, which may have needed this master's vote.
+    pub had_quorum: bool,
     /// Whether the operator accepts that writes may be lost.
     pub accepts_loss: bool,
+}
+
+/// Returns whether the other members of this master's cluster report a quorum. It reads no store, so the master may be running. This
+/// blocks, and must run in a blocking thread of the runtime.
+pub fn others_have_quorum(server: &Path) -> Result<bool> {
+    let survey = Survey::take(server, &keys::bundle_on(server)?, peers::recorded(server).into_iter().collect())?;
+    Ok(raft_store::cluster_id_in(&server.join(STORE)).is_some_and(|cluster| survey.with_quorum.contains(&cluster)))
 }
 
 /// Resets this master's store to a single-member cluster. Unless the operator accepts a loss, it fails if the master would refuse to start
@@ -69,7 +78,8 @@ pub fn reset(server: &Path, assurance: Assurance) -> Result<Option<Recovered>> {
         peers: peers::recorded(server),
         is_copy: copy::is_copy(server),
     };
-    let survey = Survey::take(keys.bundle(), past.addresses())?;
+    let mut survey = Survey::take(server, keys.bundle(), past.addresses())?;
+    survey.with_quorum.extend(assurance.had_quorum.then_some(current.cluster_id()));
     let is_unconfirmed_reset = !assurance.was_ready && !assurance.accepts_loss;
     let outcome = decide(&Facts { past: &past, own: &own, with_quorum: &survey.with_quorum, is_unconfirmed_reset });
     ensure!(
@@ -85,7 +95,7 @@ pub fn reset(server: &Path, assurance: Assurance) -> Result<Option<Recovered>> {
     let aside = staging::copy_aside(server, STORE)?;
     rejoin::cancel(server)?;
     let others = Others::new(&outcome, survey);
-    found(StoppedMember::open_accepting_loss(&store)?, own, outcome, 0, Vec::new())?;
+    found(StoppedMember::open_accepting_loss(&store)?, own, &past, outcome, 0, Vec::new())?;
     Ok(Some(Recovered { aside: Some(aside), others }))
 }
 
@@ -126,13 +136,23 @@ fn former(member: &StoppedMember, cluster: u64, members: Vec<Member>) -> Result<
 }
 
 /// Makes the data of `member` a new cluster whose only member is `own`. `seen` is a revision that clients may have seen.
-fn found(member: StoppedMember, own: Member, outcome: Outcome, seen: i64, mut puts: Vec<(Bytes, Bytes)>) -> Result<()> {
+fn found(
+    member: StoppedMember,
+    own: Member,
+    past: &Past,
+    outcome: Outcome,
+    seen: i64,
+    mut puts: Vec<(Bytes, Bytes)>,
+) -> Result<()> {
     let cluster_id = rand::rng().random_range(1..u64::MAX);
     let record = match outcome {
         Outcome::Replaces { clusters, addresses } => {
             Record { cluster: cluster_id, replaces: clusters, unaware: addresses }
         }
-        Outcome::Copy | Outcome::Refused => Record { cluster: cluster_id, ..Record::default() },
+        // Once it is promoted, a copy looks for the original at these addresses.
+        Outcome::Copy | Outcome::Refused => {
+            Record { cluster: cluster_id, replaces: [].into(), unaware: past.addresses() }
+        }
     };
     let revision = next_revision(member.revision().max(seen), Timestamp::now());
     puts.push((Bytes::from_static(record::KEY), record.to_json().into()));

@@ -287,7 +287,7 @@ async fn built_in_kinds_track_field_owners_across_versions() {
 #[tokio::test]
 async fn without_a_webhook_an_object_is_pruned_and_defaulted_by_the_version_that_it_is_stored_in() {
     let store = MemoryStore::default();
-    let server = start_over(store.clone(), Vec::new()).await;
+    let server = start_over(store.clone(), |_| Vec::new()).await;
     let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "links.example.com"},
@@ -301,7 +301,7 @@ async fn without_a_webhook_an_object_is_pruned_and_defaulted_by_the_version_that
     let mut changed = versions(1);
     changed[1]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["anchor"]["default"] = 9.into();
     change_crd(&server, "", json!({"spec": {"versions": changed}})).await;
-    let restarted = start_over(store.clone(), Vec::new()).await;
+    let restarted = start_over(store.clone(), |_| Vec::new()).await;
     for server in [&server, &restarted] {
         for (version, spec) in [(1, json!({"port": 2})), (0, json!({"host": 1, "port": 2}))] {
             let object = until(server, &format!("{}/a", collection(version)), Result::is_ok).await;

@@ -57,7 +57,7 @@ struct Notifier {
 impl Notifier {
     async fn run(&self) -> Result<()> {
         loop {
-            if let Some(record) = self.record()? {
+            if let Some(record) = self.record()?.filter(|_| !crate::copy::is_copy(&self.server)) {
                 if record.unaware.is_empty() {
                     self.other_cluster.pass();
                     // Only a stopped master makes a new record.

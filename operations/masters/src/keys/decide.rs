@@ -33,6 +33,8 @@ pub struct Facts<'a> {
     /// The master's saved keys, if their file is whole.
     pub saved: Option<&'a Source>,
     pub files: &'a Source,
+    /// Whether a version of Xebec that does not save keys has run last, so that the files count before the saved keys.
+    pub are_files_newer: bool,
     /// The keys in the master's own store, if they can be read.
     pub store: Option<&'a Source>,
     pub occasion: Occasion<'a>,
@@ -75,6 +77,12 @@ pub enum Rejection {
 struct Version<'a> {
     source: &'a Source,
     keys: Fingerprints,
+}
+
+impl Facts<'_> {
+    fn on_disk(&self) -> &Source {
+        self.saved.filter(|_| !self.are_files_newer).unwrap_or(self.files)
+    }
 }
 
 impl Source {
@@ -125,7 +133,7 @@ pub fn decide(facts: &Facts<'_>) -> Result<Plan, Rejection> {
         Occasion::Restore(source) | Occasion::Join(source) => Some(source),
         Occasion::Start { .. } | Occasion::Keep => None,
     };
-    let cluster = incoming.or(facts.store).or(facts.saved).unwrap_or(facts.files);
+    let cluster = incoming.or(facts.store).unwrap_or(facts.on_disk());
     let [saved, files, store] = [facts.saved, Some(facts.files), facts.store]
         .map(|source| source.filter(|source| source.is_of_same_cluster(cluster)));
     let mut plan = Plan { is_same_cluster: saved.or(files).or(store).is_some(), ..Plan::default() };
@@ -138,11 +146,7 @@ pub fn decide(facts: &Facts<'_>) -> Result<Plan, Rejection> {
     let mut own = Source { retired: plan.keys.retired.clone(), ..Source::default() };
     for credential in Credential::ALL {
         let [saved, files, store] = [saved, files, store].map(|source| source?.version(credential));
-        // The files are only a copy, unless Xebec 0.6 has rotated them after a rollback.
-        let held = match (saved, files) {
-            (Some(saved), Some(files)) if files.supersedes(&saved) && !saved.supersedes(&files) => Some(files),
-            (saved, files) => saved.or(files),
-        };
+        let held = if facts.are_files_newer { files.or(saved) } else { saved.or(files) };
         let held = newer(store, held, credential, &mut plan.overruled);
         held.iter().for_each(|held| own.bundle.take(credential, &held.source.bundle));
         let chosen = match facts.occasion {
@@ -186,7 +190,7 @@ fn joined<'a>(
 ) -> Option<Version<'a>> {
     let its = cluster.version(credential);
     // Whoever has a former token must not get a newer key.
-    let has_token = facts.saved.unwrap_or(facts.files).bundle.token() == cluster.bundle.token();
+    let has_token = facts.on_disk().bundle.token() == cluster.bundle.token();
     if credential.is_rotated_live() && has_token {
         return newer(its, own, credential, overruled);
     }
@@ -217,7 +221,10 @@ fn restored<'a>(
         (None, Credential::Ca | Credential::ServiceAccountKey) => return Err(Rejection::Conflict(credential)),
         // Up to Xebec 0.6, a change of the others left no trace.
         (None, Credential::RootKey) => true,
-        (None, Credential::ServerToken) => false,
+        // A rotation of the token also makes a root key, which must not be stored under the former token.
+        (None, Credential::ServerToken) => {
+            own.source.bundle.root_keys().first().is_some_and(|key| !snapshot.bundle.root_keys().contains(key))
+        }
         (None, Credential::FrontProxyCa | Credential::PeerCa | Credential::StoreCa) => expiry(&own) >= expiry(&its),
     };
     Ok(Some(if keeps_own { own } else { its }))

@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::decide::Source;
 use super::{Bundle, Credential};
-use crate::staging;
+use crate::version::Version;
+use crate::{data_dir, staging};
 
 /// The file of the saved keys in `DATA_DIR/server`. It is outside `tls` and `store`, so that it outlasts the loss of both.
 pub const SAVED: &str = "keys.json";
+const SAVED_SINCE: Version = Version::new(0, 7, 0);
 const NEXT: &str = "keys.next.json";
 /// The folder in which Xebec 0.6 keeps retired keys, each named by its fingerprint.
 const RETIRED_FOLDER: &str = "tls/retired";
@@ -29,9 +31,11 @@ pub struct Saved {
 }
 
 /// What a master's disk has.
+#[derive(Default)]
 pub struct Own {
     pub saved: Option<Saved>,
     pub files: Source,
+    pub are_files_newer: bool,
 }
 
 impl Own {
@@ -40,20 +44,29 @@ impl Own {
         if let Some(next) = Saved::read(&server.join(NEXT))? {
             next.complete(server)?;
         }
+        Self::read(server)
+    }
+
+    fn read(server: &Path) -> Result<Self> {
         let bundle = Bundle::read(server)?;
         let mut retired = bundle.retired();
         let kept = std::fs::read_dir(server.join(RETIRED_FOLDER)).into_iter().flatten().flatten();
         retired.extend(kept.filter_map(|file| Some(file.path().file_stem()?.to_str()?.to_owned())));
-        Ok(Self { saved: Saved::read(&server.join(SAVED))?, files: Source { bundle, retired, position: None } })
+        let saved = Saved::read(&server.join(SAVED))?;
+        let are_files_newer = data_dir::was_last_used_before(server, &SAVED_SINCE)
+            && Credential::Ca.keys(&bundle).is_some()
+            && saved.as_ref().is_some_and(|saved| saved.keys.bundle != bundle);
+        Ok(Self { saved, files: Source { bundle, retired, position: None }, are_files_newer })
     }
 }
 
 /// Returns the keys that the master in `server` has, and changes nothing.
 pub fn bundle_on(server: &Path) -> Result<Bundle> {
-    match Saved::read(&server.join(NEXT))?.or(Saved::read(&server.join(SAVED))?) {
-        Some(saved) => Ok(saved.keys.bundle),
-        None => Bundle::read(server),
+    if let Some(next) = Saved::read(&server.join(NEXT))? {
+        return Ok(next.keys.bundle);
     }
+    let Own { saved, files, are_files_newer } = Own::read(server)?;
+    Ok(saved.filter(|_| !are_files_newer).map_or(files, |saved| saved.keys).bundle)
 }
 
 impl Saved {

@@ -51,6 +51,8 @@ pub struct Readiness {
     pub member: String,
     /// The revision of the stored bundle.
     pub revision: i64,
+    /// Whether this master can decrypt the stored bundle.
+    pub has_stored_keys: bool,
     /// Whether an operator has put a new root key first in this master's file.
     pub has_own_root_key: bool,
 }
@@ -90,7 +92,7 @@ impl Extension for Api {
             (&Method::GET, []) => self.readiness().await,
             (&Method::PUT, [id]) => self.prepare(id, &request.body).await,
             (&Method::POST, [id, "begin"]) => self.begin(id, &request.body).await,
-            (&Method::POST, [_, "finish"]) => self.finish(&request.body).await,
+            (&Method::POST, [id, "finish"]) => self.finish(id, &request.body).await,
             (&Method::DELETE, [id]) => self.forget(id).await,
             (_, [] | [_] | [_, "begin" | "finish"]) => return Err(Status::method_not_allowed()),
             _ => return Err(Status::no_such_path()),
@@ -109,6 +111,7 @@ impl Api {
         Ok(json!(Readiness {
             member: format!("{:x}", self.keys.store().status().member_id),
             revision: current.revision,
+            has_stored_keys: current.is_stored,
             has_own_root_key: self.own_root_key(&current.keys)?.is_some(),
         }))
     }
@@ -166,13 +169,20 @@ impl Api {
     }
 
     /// Keeps only the root key whose fingerprint is the body.
-    async fn finish(&self, body: &[u8]) -> Result<Value> {
+    async fn finish(&self, id: &str, body: &[u8]) -> Result<Value> {
         let current = self.keys.settled().await?;
         let lines = current.keys.bundle.root_keys();
         let (first, others) = lines.split_first().context("the cluster has no root key")?;
         ensure!(pki::fingerprint(first.as_bytes()).as_bytes() == body, "another rotation has begun meanwhile");
         let ring = stored::get(self.keys.store(), RING_KEY.into()).await?;
         ensure!(ring.is_some_and(|ring| opens_ring(first, ring.value)), "the data keys still need a former root key");
+        // A snapshot has the store's history, in which the former token opens the bundle from before the rotation.
+        if read(self.keys.server()).iter().any(|pending| pending.id == id && pending.token.is_some()) {
+            match self.keys.store().compact(current.revision, true).await {
+                Ok(_) | Err(raft_store::Error::Compacted { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         let mut keys = current.keys.clone();
         keys.retired.extend(fingerprints(others));
         keys.bundle.set_root_keys(&[first]);
@@ -187,13 +197,19 @@ impl Api {
         let current = self.keys.settled().await?;
         let mut all = read(self.keys.server());
         all.retain(|pending| pending.id != id && pending.revision >= current.revision);
-        write(self.keys.server(), &all).map(|()| json!({}))
+        write(self.keys.server(), &all)?;
+        self.keys.current().await.map(|_| json!({}))
     }
 }
 
 /// Returns the server tokens that a rotation may have given the store before this master could load them.
 pub(super) fn pending_tokens(server: &Path) -> Vec<JoinToken> {
     read(server).into_iter().rev().filter_map(|pending| pending.token?.parse().ok()).collect()
+}
+
+/// Returns whether the stored bundle, which has `revision`, has changed since this master was told of a rotation that has not ended.
+pub(super) fn may_have_begun(server: &Path, revision: i64) -> bool {
+    read(server).iter().any(|pending| pending.revision < revision)
 }
 
 /// Reads the rotations. With a damaged file the master may miss a new token, which the check `server-token` then reports.

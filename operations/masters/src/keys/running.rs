@@ -32,6 +32,10 @@ const UNREADABLE: &str =
     "this master's server token does not decrypt the cluster's keys, so it cannot follow their rotations";
 const TOKEN_FIX: &str = "copy DATA_DIR/server/token from another master or from your backup; if no copy is left, run \
     `xebec token rotate-server` on this master";
+const UNFINISHED: &str =
+    "a rotation of the root key or the server token is unfinished, so former keys may still open new Secrets";
+const ROTATION_FIX: &str =
+    "if it was interrupted, run `xebec secrets-encrypt rotate-root-key` or `xebec token rotate-server` again";
 
 /// The keys of a running master. Cheap to clone.
 #[derive(Clone)]
@@ -45,6 +49,7 @@ struct Shared {
     token_check: Check,
     retired_check: Check,
     files_check: Check,
+    rotation_check: Check,
     restart: CancellationToken,
 }
 
@@ -71,7 +76,7 @@ pub(crate) struct Current {
 impl Keys {
     /// Compares this master's keys with the store's, and loads the result. The store must have a quorum.
     pub async fn open(store: Store, server: PathBuf, pki: Pki, health: &Health) -> Result<Self> {
-        let Own { saved, files } = Own::load(&server)?;
+        let Own { saved, files, .. } = Own::load(&server)?;
         let own = saved.clone().unwrap_or_else(|| Saved { keys: files.clone(), replaces: None });
         let keys = Self(Arc::new(Shared {
             store,
@@ -81,6 +86,7 @@ impl Keys {
             token_check: health.check("server-token", TOKEN_FIX),
             retired_check: health.check("retired-keys", ""),
             files_check: health.check("key-files", "make DATA_DIR/server writable, or free space on its disk"),
+            rotation_check: health.check("key-rotation", ROTATION_FIX),
             restart: CancellationToken::new(),
         }));
         keys.follow().await?;
@@ -124,6 +130,9 @@ impl Keys {
         self.0
             .retired_check
             .fail_each(retired.map(|what| (format!("{what} has a retired key again"), what.how_to_rotate())));
+        self.0
+            .rotation_check
+            .record_causes(rotation::may_have_begun(self.server(), current.revision).then_some(UNFINISHED));
         let loaded = self.load(&mut state, current.is_stored);
         self.0.files_check.record(&loaded.map_err(|error| format!("cannot load the cluster's keys: {error:#}")));
         Ok(current)
@@ -170,10 +179,11 @@ impl Keys {
             let mut keys = state.own.keys.clone();
             if !is_decided {
                 let Some(opened) = &opened else {
+                    keys.retired.extend(entry.retired);
                     return Ok(Current { keys, revision, is_stored: false });
                 };
                 let (saved, files, store) = (Some(&keys), &Source::default(), Some(&opened.keys));
-                let plan = decide(&Facts { saved, files, store, occasion: Occasion::Keep })?;
+                let plan = decide(&Facts { saved, files, are_files_newer: false, store, occasion: Occasion::Keep })?;
                 stopped::report(&plan);
                 keys = plan.keys;
             }

@@ -8,7 +8,7 @@ use raft_store::StoppedMember;
 
 use super::bundle::SettingsFile;
 use super::decide::{Facts, Occasion, Plan, Rejection, Source, decide};
-use super::own::{Own, SAVED, Saved};
+use super::own::{Own, Saved};
 use super::stored::{Entry, NO_KEYS, Opened};
 use super::{Bundle, Credential, rotation};
 use crate::join_token::{JoinToken, Token};
@@ -69,17 +69,19 @@ impl Snapshot {
 }
 
 impl Held {
-    fn read(server: &Path, own: Own, member: Option<&StoppedMember>, given: Option<JoinToken>) -> Result<Self> {
+    fn read(server: &Path, mut own: Own, member: Option<&StoppedMember>, given: Option<JoinToken>) -> Result<Self> {
         // A damaged store is one source less.
         let entry = member.and_then(|member| Entry::of(member).ok().flatten());
         let mut tokens = Vec::from_iter(own.saved.iter().filter_map(|saved| saved.keys.bundle.token()));
         tokens.extend(own.files.bundle.token().into_iter().chain(rotation::pending_tokens(server)).chain(given));
         let opened = entry.as_ref().map(|entry| entry.open(tokens)).transpose()?.flatten();
+        // The list of retired keys needs no token.
+        own.files.retired.extend(entry.iter().filter(|_| opened.is_none()).flat_map(|entry| entry.retired.clone()));
         Ok(Self { own, entry, opened })
     }
 
     fn none() -> Self {
-        Self { own: Own { saved: None, files: Source::default() }, entry: None, opened: None }
+        Self { own: Own::default(), entry: None, opened: None }
     }
 
     /// Returns whether the saved keys were decided with the stored ones, and have yet to replace them.
@@ -94,7 +96,7 @@ impl Held {
 
     fn decide(&self, store: Option<&Source>, occasion: Occasion<'_>) -> Result<Plan, Rejection> {
         let saved = self.own.saved.as_ref().map(|saved| &saved.keys);
-        decide(&Facts { saved, files: &self.own.files, store, occasion })
+        decide(&Facts { saved, files: &self.own.files, are_files_newer: self.own.are_files_newer, store, occasion })
     }
 
     /// Returns the digest of the stored keys, if they were among the facts.
@@ -104,7 +106,8 @@ impl Held {
 
     fn decision(&self, plan: Plan, replaces: Option<String>, settings: SettingsFile) -> Decision {
         report(&plan);
-        let held = self.own.saved.as_ref().map_or(&self.own.files, |saved| &saved.keys);
+        let held =
+            self.own.saved.as_ref().filter(|_| !self.own.are_files_newer).map_or(&self.own.files, |saved| &saved.keys);
         let token = held.bundle.token().or_else(|| self.store()?.bundle.token());
         Decision {
             has_same_token: plan.is_same_cluster && token.is_none_or(|token| plan.keys.bundle.token() == Some(token)),
@@ -164,9 +167,9 @@ pub fn prepare_start(server: &Path, restored: Option<&StoppedMember>, given: Opt
     }
     let opened = restored.is_none().then(|| StoppedMember::open_accepting_loss(&server.join(STORE)).ok()).flatten();
     let member = restored.or(opened.as_ref());
-    if member.is_some_and(|member| matches!(Entry::of(member), Ok(None))) {
+    if own.saved.is_none() && member.is_some_and(|member| matches!(Entry::of(member), Ok(None))) {
         // The first start of a new or imported cluster takes its keys from the files.
-        return Ok(file_util::atomic_file::remove(&server.join(SAVED))?);
+        return Ok(());
     }
     let token = member.zip(given).map(|(member, given)| server_token_of(member, given));
     let held = Held::read(server, own, member, token.as_ref().and_then(|token| token.as_ref().ok()).cloned())?;

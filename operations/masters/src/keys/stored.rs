@@ -25,7 +25,7 @@ pub const NO_KEYS: &str = "the store contains no cluster keys";
 /// The keys in a store, still encrypted.
 pub struct Entry {
     encrypted: Bytes,
-    retired: Fingerprints,
+    pub retired: Fingerprints,
     pub position: Position,
 }
 

@@ -60,7 +60,7 @@ pub fn complete(server: &Path, restored: StoppedMember, own: Member) -> Result<(
         peers: peers::recorded(server),
         is_copy: findings.is_copy || copy::is_copy(server) || (findings.replaced.is_none() && is_of_copy(&restored)?),
     };
-    let survey = survey_for_new_machine(&past, &keys::bundle_on(server)?)?;
+    let survey = survey_for_new_machine(server, &past, &keys::bundle_on(server)?)?;
     let outcome =
         decide(&Facts { past: &past, own: &own, with_quorum: &survey.with_quorum, is_unconfirmed_reset: false });
     let original =
@@ -73,12 +73,12 @@ pub fn complete(server: &Path, restored: StoppedMember, own: Member) -> Result<(
         );
         copy::mark(server, true)?;
     }
-    found(restored, own, outcome, 0, Vec::from_iter(settings.map(|value| (settings::KEY, value))))?;
+    found(restored, own, &past, outcome, 0, Vec::from_iter(settings.map(|value| (settings::KEY, value))))?;
     Ok(atomic_file::remove(&server.join(FINDINGS))?)
 }
 
-fn survey_for_new_machine(past: &Past, keys: &keys::Bundle) -> Result<Survey> {
-    if past.is_copy { Ok(Survey::default()) } else { Survey::take(keys, past.addresses()) }
+fn survey_for_new_machine(server: &Path, past: &Past, keys: &keys::Bundle) -> Result<Survey> {
+    if past.is_copy { Ok(Survey::default()) } else { Survey::take(server, keys, past.addresses()) }
 }
 
 /// Returns the cluster that a restored store was taken from. An import has none.
@@ -208,7 +208,7 @@ impl Restore {
         let others = match &current {
             Some(current) => succeed(server, restored, current, &past, &keys)?,
             None => {
-                let survey = survey_for_new_machine(&past, keys.bundle())?;
+                let survey = survey_for_new_machine(server, &past, keys.bundle())?;
                 let findings = Findings {
                     restored: restored.cluster_id(),
                     replaced,
@@ -251,17 +251,18 @@ fn succeed(
     let own = current.own();
     fencing::refuse_reset(server, current.cluster_id())?;
     refuse_clone(&own)?;
-    let survey = Survey::take(keys.bundle(), past.addresses())?;
+    let survey = Survey::take(server, keys.bundle(), past.addresses())?;
     let outcome = decide(&Facts { past, own: &own, with_quorum: &survey.with_quorum, is_unconfirmed_reset: false });
     let others = Others::new(&outcome, survey);
     Known::learn(server, current);
     let mut puts: Vec<(Bytes, Bytes)> = Vec::new();
-    if current.revision() >= restored.revision() {
+    // The settings of a test copy lack the original's addresses.
+    if current.revision() >= restored.revision() || is_of_copy(&restored)? {
         // A record that is damaged leaves the snapshot's in place.
         let (held, stored) = (current.get(&settings::KEY)?, restored.get(&settings::KEY)?);
         puts.extend(
             held.and_then(|held| settings::carried_over(&held, stored).ok()).map(|value| (settings::KEY, value)),
         );
     }
-    found(restored, own, outcome, current.revision(), puts).map(|()| others)
+    found(restored, own, past, outcome, current.revision(), puts).map(|()| others)
 }

@@ -1,6 +1,7 @@
 //! Asks the former masters of a cluster, at their peer ports, which cluster they are in and whether it has a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -28,14 +29,14 @@ pub struct Survey {
 impl Survey {
     /// Asks at `urls`, and at those of the members that the responses name. It calls with the members' CA in `keys`, so it reaches exactly
     /// the masters that would accept this one's notice. It blocks, and must run in a blocking thread of the runtime.
-    pub fn take(keys: &Bundle, urls: BTreeSet<String>) -> Result<Self> {
+    pub fn take(server: &Path, keys: &Bundle, urls: BTreeSet<String>) -> Result<Self> {
         let Some(ca) = keys.authority(Credential::PeerCa) else {
             return Ok(Self { lacks_ca: true, ..Self::default() });
         };
         if urls.is_empty() {
             return Ok(Self::default());
         }
-        let (client, folder) = (pki::shared_keys::peer_client(&ca)?, tempfile::tempdir()?);
+        let (client, folder) = (pki::shared_keys::peer_client(&ca)?, tempfile::tempdir_in(server)?);
         let file = |name: &str, text: &str| {
             let path = folder.path().join(name);
             write_private(&path, text).map(|()| Some(path))

@@ -78,7 +78,12 @@ fn master_with_a_wrong_token_leaves_the_clusters_keys_alone_until_the_token_is_c
         let spare = prepare(&network, 20 + u8::from(is_rotated), "spare", &[])?;
         on(&spare, &["cluster", "restore", &on(&first, &["snapshot", "save"])?, "--token", right.trim()])?;
         if is_rotated {
+            // The third master misses this, and must not undo it.
+            on(&first, &["certificate", "rotate-service-account-key"]).ok();
+            let new_key = fs::read(first.data_dir().join("server/tls/sa.key"))?;
+            ensure!(new_key != fs::read(server.join("tls/sa.key"))?, "the key was not rotated");
             on(&third, &["token", "rotate-server"])?;
+            ensure!(new_key == fs::read(server.join("tls/sa.key"))?, "the rotation of the key was undone");
         } else {
             fs::write(server.join("token"), &right)?;
         }

@@ -56,7 +56,8 @@ fn former_server_token_opens_nothing_that_was_made_after_its_rotation() -> Resul
     ensure!(new != former && file(&masters[2], "token")? == new);
     all_agree(&mut masters)?;
     kubectl.run("create secret generic after --from-literal=key=value")?;
-    let after = Knowledge::from_token(&masters[0], &former)?;
+    ensure!(Knowledge::from_token(&masters[1], &former)?.keys.is_empty(), "the former token opens later snapshots");
+    let after = before.with_store_of(&masters[0])?;
     ensure!((&after.tokens, &after.keys) == (&before.tokens, &before.keys), "the former token opens a new key");
     ensure!(after.read(&masters[0], "/registry/secrets/default/after")?.is_empty());
     let current = Knowledge::from_token(&masters[0], &new)?;
@@ -133,7 +134,9 @@ fn master_that_is_killed_in_a_rotation_of_the_server_token_gets_it_when_it_start
     start(&mut masters[2])?;
     ensure!(file(&masters[2], "token")? == new && masters[2].data_dir().join("server/key-rotation").exists());
     kubectls[2].run("get secret before")?;
+    eventually("the rotation is reported", WAIT_TIMEOUT, || contains(&problems(&masters[2])?, "is unfinished"))?;
     eventually("the rotation is run again", WAIT_TIMEOUT, || on(&masters[2], &ROTATE_TOKEN))?;
+    eventually("the cluster is healthy", WAIT_TIMEOUT, || xebec(&masters[0].kubeconfig(), &["status"]))?;
     all_agree(&mut masters)
 }
 

@@ -26,7 +26,7 @@ fn reset_of_a_stopped_master_is_refused_while_the_others_have_a_quorum() -> Resu
 }
 
 /// Restores a snapshot of `original` on a spare machine under the original's name, and checks that this makes a copy.
-fn rehearse_beside(network: &Network, original: &mut Machine) -> Result<()> {
+fn rehearse_beside(network: &Network, original: &mut Machine) -> Result<Machine> {
     let snapshot = on(original, &["snapshot", "save"])?;
     let token = fs::read_to_string(original.data_dir().join("server/token"))?;
     let mut spare = prepare(network, 31, "master-1", &[])?;
@@ -45,15 +45,27 @@ fn rehearse_beside(network: &Network, original: &mut Machine) -> Result<()> {
             on(&spare, next)?;
         }
     }
-    contains(&fs::read_to_string(spare.log())?, "left_out={}")?;
     eventually("the original is healthy", WAIT_TIMEOUT, || xebec(&original.kubeconfig(), &["status"]))?;
-    write(&original.kubectl()?, "after-the-rehearsal").map(drop)
+    write(&original.kubectl()?, "after-the-rehearsal").map(|_| spare)
 }
 
 #[test]
 fn restore_under_the_name_of_a_healthy_master_makes_a_copy() -> Result<()> {
     let network = Network::new()?;
-    rehearse_beside(&network, &mut master(network.host(11)?, "master-1", &[])?)
+    let mut original = master(network.host(11)?, "master-1", &[])?;
+    let copy = rehearse_beside(&network, &mut original)?;
+
+    // The copy's data does not turn the original into a copy.
+    let snapshot = on(&copy, &["snapshot", "save"])?;
+    original.kill()?;
+    on(&original, &["cluster", "restore", &snapshot])?;
+    on(&copy, &["cluster", "promote"])?;
+    start(&mut original)?;
+    ensure!(!xebec(&original.kubeconfig(), &["cluster", "settings"])?.contains("This cluster is a copy"));
+    eventually("the promoted copy notices the original", WAIT_TIMEOUT, || {
+        contains(&problems(&copy)?, "another cluster")
+    })?;
+    write(&original.kubectl()?, "beside-the-promoted-copy").map(drop)
 }
 
 #[test]
@@ -65,7 +77,7 @@ fn restore_under_the_name_of_a_healthy_master_of_the_last_release_makes_a_copy()
     let mut original = prepare(&network, 11, "master-1", &[])?;
     original.program = old;
     start(&mut original)?;
-    rehearse_beside(&network, &mut original)
+    rehearse_beside(&network, &mut original).map(drop)
 }
 
 #[test]

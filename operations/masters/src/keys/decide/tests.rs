@@ -54,7 +54,7 @@ fn files_of(bundle: Bundle) -> Source {
 }
 
 fn whole_master(keys: &Source, store: Option<&Source>, occasion: Occasion<'_>) -> Result<Plan, Rejection> {
-    decide(&Facts { saved: Some(keys), files: &files_of(keys.bundle.clone()), store, occasion })
+    decide(&Facts { saved: Some(keys), files: &files_of(keys.bundle.clone()), are_files_newer: false, store, occasion })
 }
 
 /// Returns every combination of the credential's files being whole, lost, empty or foreign. Of the files that only a rotation in progress
@@ -113,7 +113,7 @@ fn try_every_combination(credential: Credential, is_rotating: bool) {
                 let restores = [&history.older, &history.newer].map(Occasion::Restore);
                 for occasion in [alone, Occasion::Start { is_alone: false }, Occasion::Keep].into_iter().chain(restores)
                 {
-                    check(&history, &Facts { saved, files: &files, store, occasion });
+                    check(&history, &Facts { saved, files: &files, are_files_newer: false, store, occasion });
                 }
             }
         }
@@ -185,7 +185,7 @@ fn saved_keys_or_the_store_replace_files_that_are_all_lost_or_all_foreign() {
     for files in [Source::default(), files_of(cluster().bundle)] {
         for (saved, store) in [(Some(&keys), None), (None, Some(&keys))] {
             let occasion = Occasion::Start { is_alone: store.is_some() };
-            let plan = decide(&Facts { saved, files: &files, store, occasion }).unwrap();
+            let plan = decide(&Facts { saved, files: &files, are_files_newer: false, store, occasion }).unwrap();
             assert!(plan.keys == keys && plan.create.is_empty());
         }
     }
@@ -278,20 +278,31 @@ fn master_that_joins_stores_no_newer_key_under_a_former_token() {
 }
 
 #[test]
+fn restore_stores_no_newer_root_key_under_a_former_token_even_if_only_the_files_are_left() {
+    let first = cluster();
+    let files = files_of(rotated(&rotated(&first, Credential::ServerToken), Credential::RootKey).bundle);
+    let occasion = Occasion::Restore(&first);
+    let plan = decide(&Facts { saved: None, files: &files, are_files_newer: false, store: None, occasion }).unwrap();
+    assert!(plan.keys.bundle.token() == files.bundle.token());
+}
+
+/// Xebec 0.6 may replace a key, and a restore or a rejoin of 0.6 may bring back a retired one. The other masters then use that.
+#[test]
 fn changes_that_xebec_0_6_made_after_a_rollback_hold() {
-    let saved = cluster();
+    let first = cluster();
     for credential in Credential::ALL {
-        let changed = if credential.is_rotated_live() {
-            rotated(&saved, credential)
-        } else {
-            replaced_without_trace(&saved, credential)
-        };
-        let files = files_of(changed.bundle.clone());
-        let stores = [Some(changed.clone()), Some(in_new_store(&changed)), None];
-        for store in stores.iter().filter(|store| store.is_some() || credential.is_rotated_live()) {
-            let occasion = Occasion::Start { is_alone: false };
-            let plan = decide(&Facts { saved: Some(&saved), files: &files, store: store.as_ref(), occasion }).unwrap();
-            assert!(plan.keys.bundle == changed.bundle, "{credential}");
+        let saved = rotated(&first, credential);
+        let replaced = if credential.is_rotated_live() { rotated } else { replaced_without_trace }(&saved, credential);
+        for changed in [&replaced, &first] {
+            let files = files_of(changed.bundle.clone());
+            for store in [Some(&in_new_store(&files)), None] {
+                let occasion = Occasion::Start { is_alone: false };
+                let plan =
+                    decide(&Facts { saved: Some(&saved), files: &files, are_files_newer: true, store, occasion })
+                        .unwrap();
+                assert!(plan.keys.bundle == changed.bundle, "{credential}");
+                assert_eq!(plan.keys.with_retired_key().next(), (*changed == first).then_some(credential));
+            }
         }
     }
 }

@@ -15,7 +15,7 @@ use tests::{Machine, etcd_3_5, run};
 const RING: &str = "/xebec/encryption-keys";
 
 /// What somebody can learn from the store.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Knowledge {
     /// The secrets of server tokens, and pre-shared tokens.
     pub tokens: BTreeSet<String>,
@@ -30,7 +30,12 @@ pub fn secret_of(token: &str) -> String {
 impl Knowledge {
     /// Learns everything that follows from `token`.
     pub fn from_token(master: &Machine, token: &str) -> Result<Self> {
-        let mut known = Self { tokens: [secret_of(token)].into(), ..Self::default() };
+        Self { tokens: [secret_of(token)].into(), ..Self::default() }.with_store_of(master)
+    }
+
+    /// Learns everything that follows from what is known already.
+    pub fn with_store_of(&self, master: &Machine) -> Result<Self> {
+        let mut known = self.clone();
         let (bundles, pre_shared) =
             (revisions(master, "/xebec/masters-bundle")?, revisions(master, "/xebec/pre-shared-tokens")?);
         let mut untried = Vec::from_iter(known.tokens.clone());
@@ -74,7 +79,7 @@ impl Knowledge {
     }
 }
 
-/// Returns every value that `key` has had.
+/// Returns every value of `key` that the store's history has.
 fn revisions(master: &Machine, key: &str) -> Result<Vec<Vec<u8>>> {
     let (mut values, mut revision) = (Vec::new(), 0);
     loop {
@@ -83,7 +88,10 @@ fn revisions(master: &Machine, key: &str) -> Result<Vec<Vec<u8>>> {
             .current_dir(master.data_dir().join("server/tls/etcd"))
             .arg(format!("--endpoints=https://{}:2379", master.host.address));
         etcdctl.args(["--cacert=server-ca.crt", "--cert=client.crt", "--key=client.key", "get", key, "-w=json"]);
-        let found: Value = serde_json::from_str(&run(etcdctl.arg(format!("--rev={revision}")), "")?.ok()?)?;
+        let found: Value = match run(etcdctl.arg(format!("--rev={revision}")), "")?.ok() {
+            Err(error) if format!("{error:#}").contains("has been compacted") => return Ok(values),
+            printed => serde_json::from_str(&printed?)?,
+        };
         let found = &found["kvs"][0];
         values.push(STANDARD.decode(found["value"].as_str().with_context(|| format!("{key} does not exist"))?)?);
         if found["version"] == 1 {
