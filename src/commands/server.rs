@@ -181,7 +181,7 @@ async fn serve(
     let lifetime = Lifetime::begin(args, resolved, &opened);
     let begun = tokio::select! {
         begun = start(args, resolved, server, opened, &lifetime) => match begun {
-            Ok(running) => Ok(running),
+            Ok(running) => running.ok_or(Ok(End::Restart)),
             Err(error) => Err(Err(masters::failed_start(&store, error).await)),
         },
         why = masters::ended(&store, server, &resolved.fenced) => Err(Err(why)),
@@ -289,19 +289,23 @@ struct Running {
     keys: Keys,
 }
 
+/// Returns `None` if the master must restart first, to load the cluster's CAs.
 async fn start(
     args: &ServerArgs,
     resolved: &ResolvedConfig,
     server: &Path,
     opened: Opened,
     lifetime: &Lifetime,
-) -> Result<Running> {
+) -> Result<Option<Running>> {
     let (store, pki, tls) = (opened.store, opened.pki, opened.tls);
     notify_of_reset(args, resolved, &store, &tls, lifetime);
     let front = etcd_front(args, resolved, &store, tls, lifetime).await?;
     let (name, health) = (&resolved.node_name, &resolved.health);
     monitor_disk(&store, args, health, lifetime);
     let (versions, keys) = catch_up(resolved, &store, server, &pki).await?;
+    if keys.is_restart_due() {
+        return Ok(None);
+    }
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
     let features = record.settings.features();
@@ -360,7 +364,7 @@ async fn start(
     let api = SocketAddr::new(resolved.advertise_address, port);
     let master = api_vip::master(args, resolved.own_address);
     let cluster = api_vip::Cluster { store: store.clone(), living, client: control_plane.admin() };
-    Ok(Running {
+    Ok(Some(Running {
         api_vip: api_vip::start(master, health, settings, cluster, pki, stop.clone()),
         control_plane,
         agent,
@@ -369,7 +373,7 @@ async fn start(
         follower,
         keys,
         heartbeat: keep_heartbeat(store, resolved, api, stop.clone()),
-    })
+    }))
 }
 
 fn start_backups(tasks: backups::Tasks, lifetime: &Lifetime) -> BoxFuture<'static, ()> {

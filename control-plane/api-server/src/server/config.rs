@@ -15,6 +15,7 @@ use health::Health;
 use crate::audit::AuditConfig;
 use crate::handlers::extension::{Extension, VirtualResource};
 use crate::handlers::{Document, Settings};
+use crate::storage::encryption::RootKeys;
 
 /// The server internals from which [`Security`] is built: a reader of the caches, and a backend that calls the API as a user.
 #[derive(Clone)]
@@ -51,7 +52,7 @@ pub struct Config {
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
     pub settings: Settings,
     /// The root keys that encrypt Secrets in the store. With `None`, they are stored as plaintext (for tests).
-    pub root_keys: Option<Arc<dyn crate::RootKeys>>,
+    pub root_keys: Option<Arc<dyn RootKeys>>,
     /// The configuration of the audit log. `None` disables audit logging.
     pub audit: Option<AuditConfig>,
     /// The documents that are served to everybody, each with its URL path. They are the OpenID discovery documents.

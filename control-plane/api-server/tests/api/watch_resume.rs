@@ -81,7 +81,7 @@ async fn replayed_deletion_of_a_custom_resource_has_the_current_version_and_defa
     server.post(OLD_GADGETS, &old).await.expect("created");
 
     let mut versions = gadgets()["spec"]["versions"].take();
-    versions[0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["color"]["default"] = "red".into();
+    versions[1]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["color"]["default"] = "red".into();
     let upgrade = json!({"spec": {"versions": versions}});
     server.merge(&format!("{CRDS}/gadgets.example.com"), &upgrade).await.expect("changed");
     let path = format!("{GADGETS}/old");

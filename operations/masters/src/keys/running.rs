@@ -98,6 +98,10 @@ impl Keys {
         self.0.restart.cancelled().await;
     }
 
+    pub fn is_restart_due(&self) -> bool {
+        self.0.restart.is_cancelled()
+    }
+
     pub(crate) fn store(&self) -> &Store {
         &self.0.store
     }
