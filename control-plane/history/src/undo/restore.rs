@@ -208,7 +208,7 @@ impl Undo<'_> {
             ("apps", "statefulsets") => kinds::stateful_set(decision),
             SECRETS => self.restore_secret(decision).await?,
             SERVICES => kinds::service(decision, self.objects.taken_addresses()),
-            ACCOUNTS if !change.cascade => decision.noted("its unexpired tokens become valid again"),
+            ACCOUNTS => decision.noted("its unexpired tokens become valid again"),
             VOLUMES if decision.body["spec"]["persistentVolumeReclaimPolicy"] == "Delete" => {
                 decision.noted("its driver may have deleted the data")
             }

@@ -152,6 +152,12 @@ static NOTES: &[Note] = &[
             objects::has_older_objects_and_no_webhook,
         ),
     },
+    Note {
+        since: V0_7,
+        stops: false,
+        text: "the mirrors of registries.yaml also apply to a registry that has only certificates in",
+        affects: Affects::Machines("docker-certificates"),
+    },
 ];
 
 /// One object, or one fact about a machine, that a note affects.

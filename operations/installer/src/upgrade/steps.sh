@@ -132,6 +132,10 @@ node-archive)
     echo list:
     [ ! -e /opt/xebec/libexec/containerd ] || echo /opt/xebec
     ;;
+docker-certificates)
+    echo list:
+    for folder in /etc/containerd/certs.d/*/; do [ ! -d "$folder" ] || [ -e "${folder}hosts.toml" ] || echo "$folder"; done
+    ;;
 missing-token)
     echo list:
     server=$(find_server)

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use file_util::atomic_file;
-use toml::Table;
+use toml::{Table, Value};
 
 use super::hosts::{DEFAULT_FOLDER, HOST_TABLE, is_host};
 use crate::containerd::write_if_changed;
@@ -62,17 +61,25 @@ fn write_host(own: &str, external: Option<&Path>, output: &Path) -> io::Result<(
         std::os::unix::fs::symlink(path, output.join(name))?;
     }
     let Some(external) = external else {
-        // containerd reads certificates in Docker's layout only from a folder without the file.
-        return if others.keys().any(|name| name.ends_with(".crt") || name.ends_with(".cert")) {
-            Ok(atomic_file::remove(&file)?)
-        } else {
-            write_if_changed(&file, own)
-        };
+        let merged = join(&docker_certificates(&others), own);
+        return write_if_changed(&file, merged.as_deref().filter(|_| !others.is_empty()).unwrap_or(own));
     };
     let merged = join(&std::fs::read_to_string(&external)?, own);
     write_if_changed(&file, merged.as_deref().unwrap_or(own))?;
     let invalid = || io::Error::other(format!("{} is no valid hosts file, and is left out", external.display()));
     merged.map(drop).ok_or_else(invalid)
+}
+
+/// Returns the settings for the certificates of a folder in Docker's layout, which containerd reads only where there is no `hosts.toml`.
+fn docker_certificates(files: &BTreeMap<String, PathBuf>) -> String {
+    let cas = files.keys().filter(|name| name.ends_with(".crt")).map(|name| name.as_str().into());
+    let clients = files.keys().filter_map(|name| {
+        let key = format!("{}.key", name.strip_suffix(".cert")?);
+        Some(vec![name.as_str(), if files.contains_key(&key) { &key } else { "" }].into())
+    });
+    let settings: [(_, Vec<Value>); 2] = [("ca", cas.collect()), ("client", clients.collect())];
+    let settings = settings.into_iter().filter(|(_, files)| !files.is_empty());
+    settings.map(|(name, files)| format!("{name} = {}\n", Value::Array(files))).collect()
 }
 
 /// Merges two `hosts.toml` texts: returns `external` extended by the settings and mirrors of `own` that it lacks.
@@ -96,6 +103,19 @@ fn join(external: &str, own: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn certificates_in_the_layout_of_docker_do_not_hide_the_mirrors_of_registries_yaml() {
+        let directory = tempfile::tempdir().unwrap();
+        let [external, output] = ["external", "output"].map(|name| directory.path().join(name));
+        for name in ["ca.crt", "node.cert", "node.key"] {
+            write_if_changed(&external.join("a").join(name), name).unwrap();
+        }
+        write(&[("a".to_owned(), "\n[host]\n\n[host.mirror]\n".to_owned())].into(), &external, &output).unwrap();
+        let read = |name: &str| std::fs::read_to_string(output.join("a").join(name)).unwrap().replace('\n', "");
+        assert_eq!(read(FILE), r#"ca = ["ca.crt"]client = [["node.cert", "node.key"]][host.mirror]"#);
+        assert_eq!(read("node.key"), "node.key");
+    }
 
     #[test]
     fn mirrors_from_containerd_certs_d_are_listed_before_those_from_registries_yaml() {
