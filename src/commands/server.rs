@@ -306,8 +306,29 @@ async fn start(
     if keys.is_restart_due() {
         return Ok(None);
     }
-    let options = args.master_options();
-    let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
+    let record = settings::decide(&store, &args.master_options(), name, opened.settings, &versions).await?;
+    let caught_up = CaughtUp { store, pki, front, versions, keys, record };
+    start_serving(args, resolved, server, caught_up, lifetime).await.map(Some)
+}
+
+/// What a master has once its store has a quorum.
+struct CaughtUp {
+    store: Store,
+    pki: Pki,
+    front: Front,
+    versions: masters::Versions,
+    keys: Keys,
+    record: settings::Record,
+}
+
+async fn start_serving(
+    args: &ServerArgs,
+    resolved: &ResolvedConfig,
+    server: &Path,
+    CaughtUp { store, pki, front, versions, keys, record }: CaughtUp,
+    lifetime: &Lifetime,
+) -> Result<Running> {
+    let (name, health) = (&resolved.node_name, &resolved.health);
     let features = record.settings.features();
     let security = security_for(args, resolved, features)?;
     data_dir::record_version(&args.data_dir, "server")?;
@@ -335,7 +356,7 @@ async fn start(
     };
     let mut extensions = extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
     let history = journal::prepare(args, &store, &versions, &mut extensions);
-    let issuer = pre_shared::prepare(&keys, &options, &mut extensions).await?;
+    let issuer = pre_shared::prepare(&keys, &args.master_options(), &mut extensions).await?;
     keys.publish().await?;
     let embedded = Arc::new(EmbeddedStore::new(store.clone(), versions));
     let terms = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
@@ -364,7 +385,7 @@ async fn start(
     let api = SocketAddr::new(resolved.advertise_address, port);
     let master = api_vip::master(args, resolved.own_address);
     let cluster = api_vip::Cluster { store: store.clone(), living, client: control_plane.admin() };
-    Ok(Some(Running {
+    Ok(Running {
         api_vip: api_vip::start(master, health, settings, cluster, pki, stop.clone()),
         control_plane,
         agent,
@@ -373,7 +394,7 @@ async fn start(
         follower,
         keys,
         heartbeat: keep_heartbeat(store, resolved, api, stop.clone()),
-    }))
+    })
 }
 
 fn start_backups(tasks: backups::Tasks, lifetime: &Lifetime) -> BoxFuture<'static, ()> {

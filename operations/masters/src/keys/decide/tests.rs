@@ -57,6 +57,9 @@ fn whole_master(keys: &Source, store: Option<&Source>, occasion: Occasion<'_>) -
     decide(&Facts { saved: Some(keys), files: &files_of(keys.bundle.clone()), are_files_newer: false, store, occasion })
 }
 
+/// Returns what a damage leaves of a file, given the same file of another cluster.
+type Damage = fn(Option<&str>) -> Option<&str>;
+
 /// Returns every combination of the credential's files being whole, lost, empty or foreign. Of the files that only a rotation in progress
 /// has, it damages all alike.
 fn damages(credential: Credential, whole: &Bundle, foreign: &Bundle) -> Vec<Bundle> {
@@ -67,12 +70,9 @@ fn damages(credential: Credential, whole: &Bundle, foreign: &Bundle) -> Vec<Bund
         if names.iter().all(|name| whole.get(name).is_none()) {
             continue;
         }
-        let (lost, empty): (fn(Option<&str>) -> Option<&str>, fn(Option<&str>) -> Option<&str>) =
-            (|_| None, |_| Some(""));
+        let kinds: [Damage; 3] = [|_| None, |_| Some(""), |foreign| foreign];
         let mut damaged = Vec::new();
-        for (bundle, damage) in
-            all.iter().flat_map(|bundle| [lost, empty, |foreign| foreign].map(|damage| (bundle, damage)))
-        {
+        for (bundle, damage) in all.iter().flat_map(|bundle| kinds.map(|damage| (bundle, damage))) {
             let mut bundle = bundle.clone();
             names.iter().for_each(|name| bundle.set(name, damage(foreign.get(name))));
             damaged.push(bundle);
