@@ -11,7 +11,8 @@ echo "==> clippy"
 cargo clippy --profile quick --workspace --all-targets -- -D warnings
 cargo clippy --profile quick "${SIMULATION_TARGETS[@]}" -- -D warnings
 echo "==> rustdoc"
-RUSTDOCFLAGS='-D warnings' cargo doc --profile quick --workspace --no-deps --document-private-items
+# Doc comments are also the text of --help, where a URL stands bare.
+RUSTDOCFLAGS='-D warnings -A rustdoc::bare_urls' cargo doc --profile quick --workspace --no-deps --document-private-items
 echo "==> unused dependencies"
 cargo_tool machete
 cargo machete

@@ -32,7 +32,7 @@ pub use network::{ADDRESS, SLIRP};
 
 /// The Node name and host name of a test cluster's real node.
 pub const NAME: &str = "xebec";
-/// The hidden subcommand that runs [`supervise`], or with `--init` runs [`init`].
+/// The hidden subcommand that runs [`supervise`], or with `--init` runs [`init()`].
 pub const COMMAND: &str = "test-node";
 /// The agent's data directory, in the node's temporary directory.
 const DATA: &str = "data";

@@ -1,7 +1,7 @@
 //! The interface that the deterministic core requires of a storage engine: ordered byte maps, read through snapshots and written in
 //! batches.
 //!
-//! RocksDB implements it in production, and [`MemoryEngine`] in tests and simulation. This module must not know revisions.
+//! RocksDB implements it in production, and `MemoryEngine` in tests and simulation. This module must not know revisions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -30,7 +30,7 @@ pub struct Loader {
     data_dir: DataDir,
 }
 
-/// Creates a member's data directory like [`crate::restore`], but `fill` supplies the state instead of a snapshot file. The new ids are
+/// Creates a member's data directory like [`crate::restore()`], but `fill` supplies the state instead of a snapshot file. The new ids are
 /// derived from `state_hash`, so all members that load the same state must pass the same value.
 pub fn restore_with<E: From<RestoreError>>(
     options: &RestoreOptions,

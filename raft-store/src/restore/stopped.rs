@@ -175,7 +175,7 @@ impl StoppedMember {
         own.unwrap_or_default()
     }
 
-    /// Returns the cluster that this data was restored from. It is known after [`crate::restore`] and [`force_new_cluster`], until
+    /// Returns the cluster that this data was restored from. It is known after [`crate::restore()`] and [`force_new_cluster`], until
     /// [`Self::bootstrap`] turns the data into a new cluster.
     pub fn predecessor(&self) -> Result<Option<Predecessor>, RestoreError> {
         let row = self.engine.get(Family::Meta, PREDECESSOR)?;

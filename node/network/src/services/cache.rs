@@ -105,7 +105,7 @@ impl ServiceCache {
     }
 
     /// Returns whether the cached Services are current enough to replace the state that the proxy and the DNS inherited from the agent's
-    /// previous run. See [`Progress::synced`].
+    /// previous run. See `Progress::synced`.
     pub fn synced(&self) -> bool {
         self.progress.borrow().synced()
     }

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Container;
 pub(super) const MAX_BYTES: usize = 6 << 20;
 
 /// Replaces each `$(NAME)` that `lookup` knows; an unknown one stays, and `$$` is a literal `$`. Nothing is replaced once the
-/// result is longer than [`MAX_BYTES`].
+/// result is longer than `MAX_BYTES`.
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

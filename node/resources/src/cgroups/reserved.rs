@@ -1,4 +1,4 @@
-//! Computes the resources that are reserved for the system and for Xebec, and so withheld from pods. Only [`pid_capacity`] does I/O.
+//! Computes the resources that are reserved for the system and for Xebec, and so withheld from pods. Only `pid_capacity` does I/O.
 //!
 //! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which reserves nothing by default.
 

@@ -78,7 +78,7 @@ impl Samples {
 
 impl Sample {
     /// Returns a container's CPU usage since `before`, or since its creation (`created_at`, in nanoseconds since 1970) if that is later.
-    /// Returns `None` for a container that is younger than [`PREFERRED_WINDOW`] and has no sample.
+    /// Returns `None` for a container that is younger than `PREFERRED_WINDOW` and has no sample.
     pub fn rate(&self, before: &Sample, id: &str, created_at: i64) -> Option<Rate> {
         let now = *self.counters.get(id)?;
         let (since, then) = match before.counters.get(id) {
