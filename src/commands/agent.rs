@@ -25,6 +25,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     if !machine::is_root() {
         bail!("running containers needs root: run as root");
     }
+    machine::k3s_guard::write_at_start(Service::AGENT, args.config.as_deref());
     machine::pending_reboot::check()?;
     let node_name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
     let token = token(&args)?;

@@ -78,6 +78,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     if !args.disable_agent && !machine::is_root() {
         bail!("running containers needs root: run as root, or with --disable-agent as a master without a node");
     }
+    machine::k3s_guard::write_at_start(Service::SERVER, args.config.as_deref());
     let mut signals = StopSignals::install()?;
     let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
     let (health, node_health) = (Health::default(), Health::default());

@@ -75,10 +75,15 @@ prints 'would run twice' on m1 xebec migrate control-plane --apply
 prints 'would run twice' on m2 timeout 60 xebec agent --config /etc/xebec/agent.yaml
 on m1 systemctl restart xebec-server
 eventually prints 'would run twice' on m1 xebec status
+rm m2/etc/systemd/system/k3s-xebec-guard.service # as on a machine that version 0.6 has moved
 for machine in m1 m3 m2; do reboot_machine $machine; done
 on m2 xebec migrate node --apply
 on m2 xebec install agent
 for pod in vpn vip-{pi,second,small}; do eventually kubectl exec "$pod" -- sleep 0; done
 prints '250 250 20' kubectl get nodes -o 'jsonpath={.items[*].status.capacity.pods}'
 prints inactive on m2 systemctl is-active k3s-agent
+
+step "guarding the volumes against k3s' uninstall script"
+guard=etc/systemd/system/k3s-xebec-guard.service
+for machine in m1 m2 m3; do cmp /dev/null $machine/$guard; done
 step "the machines of k3s have moved in"

@@ -42,7 +42,7 @@ static METRICS_SERVER: Component = replaced("metrics-server", RETIRED_LATER);
 static LOCAL_PATH: Component = replaced("local-path", RETIRED_LATER);
 static LOCAL_PATH_DATA: Component = replaced(
     "local-path's data",
-    "Stay in use where they are, and are not copied. k3s-uninstall.sh DELETES /var/lib/rancher/k3s.",
+    "Stay in use where they are, and are not copied. `xebec migrate` guards them against k3s-uninstall.sh.",
 );
 static HELM_CHARTS: Component = replaced(
     "HelmCharts",

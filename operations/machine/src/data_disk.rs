@@ -73,7 +73,6 @@ pub struct DataDisk {
 impl DataDisk {
     /// Describes the data directory of `service`. `config` is the process's `--config`.
     pub fn new(service: Service, config: Option<&Path>, data_dir: &Path) -> Self {
-        let is_installed = config.is_some_and(|config| config == service.config_file());
         Self {
             data_dir: data_dir.to_owned(),
             file: data_dir.join(match service {
@@ -83,7 +82,7 @@ impl DataDisk {
             }),
             // A master's API does not wait for its node's volumes.
             volumes: (service == Service::AGENT).then(|| data_dir.join(VOLUMES)),
-            record: is_installed.then(|| service.data_dir_record()),
+            record: service.is_installed_with(config).then(|| service.data_dir_record()),
         }
     }
 

@@ -7,6 +7,7 @@ mod address;
 pub mod data_disk;
 mod detect;
 pub mod health_socket;
+pub mod k3s_guard;
 mod master_addresses;
 pub mod pending_reboot;
 pub mod process;

@@ -92,6 +92,11 @@ impl Service {
         format!("{CONFIG_DIR}/{}.yaml", self.role).into()
     }
 
+    /// Returns whether a process whose `--config` is `config` is the installed service.
+    pub fn is_installed_with(self, config: Option<&Path>) -> bool {
+        config.is_some_and(|config| config == self.config_file())
+    }
+
     /// Returns the path of the copy of the configuration from before `xebec install` last changed it.
     pub fn previous_config_file(self) -> PathBuf {
         self.config_file().with_extension("yaml.previous")

@@ -83,7 +83,8 @@ pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
         add_node_files(&mut plan, &settings, &data_dir.join("agent"))?;
     }
     plan.note(format!(
-        "do not run k3s' uninstall script: it deletes {}, with the data of local-path's volumes",
+        "the empty unit {} keeps k3s' uninstall script from deleting {}, with the data of local-path's volumes",
+        machine::k3s_guard::GUARD,
         data_dir.display()
     ));
     Ok(plan)

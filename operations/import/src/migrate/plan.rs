@@ -179,6 +179,9 @@ impl Plan {
 
     /// Writes the plan's files. Each is written atomically, so a second run completes an interrupted one.
     pub fn write_files(&self, data_dir: &Path) -> Result<()> {
+        if self.old_service.starts_with("k3s") {
+            machine::k3s_guard::write()?;
+        }
         if self.part == Part::Node && !self.is_node_migrated {
             machine::pending_reboot::record()?;
         }
