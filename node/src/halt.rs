@@ -137,6 +137,5 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
     }
     // Volumes on other disks stay, but no agent will be there to let the deleted ones expire.
     node_volumes::remove_kept_volumes(&agent)?;
-    remove_tree(&agent)?;
     remove_tree(&data_dir.join("agent"))
 }

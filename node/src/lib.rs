@@ -43,6 +43,7 @@ pub use node_runtime::containerd::{RegistryFindings, check_registries, client_en
 pub use node_runtime::images::has_imported_archives;
 pub use node_runtime::images::node_credentials::check_credential_providers;
 pub use node_server::healthz::serve_healthz;
+pub use node_volumes::outside_volumes;
 
 pub use agent::run;
 pub use enroll::{

@@ -33,17 +33,14 @@ pub(crate) async fn without_asking(data_dir: &Path, purge: bool) -> Result<()> {
         }
         !is_kept
     };
-    let not_deleted = || format!("cannot delete the data in {}", data_dir.display());
+    let mut parts = Vec::new();
     if is_own("agent") {
         node::halt(data_dir).await.context("cannot halt the node")?;
-        if purge {
-            node::wipe(data_dir).with_context(not_deleted)?;
-        }
+        parts.push("agent");
     }
-    for part in ["server", "witness"] {
-        if purge && is_own(part) {
-            node::remove_tree(&data_dir.join(part)).with_context(not_deleted)?;
-        }
+    if purge {
+        parts.extend(["server", "witness"].into_iter().filter(|part| is_own(part)));
+        crate::purge::delete(data_dir, &parts)?;
     }
     Ok(())
 }

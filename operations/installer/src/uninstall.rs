@@ -8,9 +8,9 @@ use std::time::Duration;
 use admin::cluster::{ClusterAccess, SHARED};
 use admin::member::Members;
 use admin::{kubeconfig, member, poll};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use file_util::atomic_file;
-use machine::data_disk::DataDisk;
+use machine::data_disk::{DataDisk, Missing};
 use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
 
 use crate::{halt, purge};
@@ -34,6 +34,12 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     let data_dir = service.data_dir()?;
     let init = service.init();
     if purge && let Err(missing) = DataDisk::new(service, Some(&config), &data_dir).check() {
+        if let Missing::Elsewhere { former, .. } = &missing {
+            let former = former.display();
+            bail!(
+                "nothing was removed, because {missing}: move it back, or delete it with `xebec halt --purge --data-dir {former}`"
+            );
+        }
         eprintln!("warning: {missing}. Data in another directory, or on a disk that is not mounted, is not deleted.");
     }
     if purge && service == Service::SERVER && init.pid().is_some() {
@@ -60,6 +66,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     }
     init.uninstall()?;
     halt::without_asking(&data_dir, purge).await?;
+    machine::k3s_guard::remove(purge)?;
     let mut files = Vec::from([PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))));
     if purge {
         kubeconfig::root::remove(&ClusterAccess::at(&data_dir).path())?;

@@ -50,7 +50,12 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
     second.run(&format!("xebec cluster rejoin --join {url} --token 0123456789abcdef0123456789abcdef"))?;
     second.run(&format!("{INSTALL} --join {url}"))?;
     contains(&second.run("xebec uninstall --purge 2>&1")?, "this master's copy of the datastore")?;
-    contains(&first.run("xebec uninstall --purge 2>&1")?, "its last master")
+
+    // A machine with files of k3s gets the guard at the next start, and keeps it for as long as its data.
+    let guard = "/etc/systemd/system/k3s-xebec-guard.service";
+    first.run(&format!("test ! -e {guard}; mkdir -p /var/lib/rancher/k3s/{{server,storage/pvc-1}}"))?;
+    first.run(&format!("systemctl restart xebec-server; xebec uninstall; test -f {guard} -a ! -s {guard}"))?;
+    contains(&first.run(&format!("xebec uninstall --purge 2>&1; test ! -e {guard}"))?, "its last master")
 }
 
 #[test]
@@ -64,11 +69,20 @@ fn folders_of_other_programs_in_the_data_directory_are_reported_and_not_purged()
 }
 
 #[test]
-fn halt_and_purge_warn_if_they_do_not_find_the_data() -> Result<()> {
+fn halt_and_purge_name_the_data_that_they_do_not_reach() -> Result<()> {
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
     machine.run(&format!("{INSTALL} --no-start --data-dir /srv/xebec; echo /srv/xebec >/etc/xebec/server.data-dir"))?;
     contains(&machine.run("xebec halt 2>&1")?, "nothing is stopped")?;
+    machine.run("mkdir -p /srv/old/server/store; touch /srv/old/server/store/store.json; echo /srv/old >/etc/xebec/server.data-dir")?;
+    contains(&machine.fail("xebec uninstall --purge")?, "xebec halt --purge --data-dir /srv/old")?;
+    machine.run(
+        "echo /srv/xebec >/etc/xebec/server.data-dir; mkdir -p /srv/xebec; ln -s /srv/old/server /srv/xebec/server",
+    )?;
+    for _attempt in 0..2 {
+        contains(&machine.fail("xebec uninstall --purge")?, "/srv/old/server (linked from /srv/xebec/server)")?;
+    }
+    machine.run("rm /srv/xebec/server /srv/old/server/store/store.json")?;
     contains(&machine.run("xebec uninstall --purge 2>&1")?, "is not deleted")
 }
 
