@@ -43,6 +43,7 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
         let joined = Joined::begin(&args.options(), name, &folder, &health, address).await?;
         let store = joined.open(&folder, timers, &health).await?;
         disk.record();
+        remove_token(args);
         anyhow::Ok((used, joined.name, store))
     };
     let (_used, name, store) = tokio::select! {
@@ -68,6 +69,16 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
     let outcome = vote.await;
     store.shutdown().await;
     outcome
+}
+
+/// Removes the token from the installed service's files, because a pre-shared one decrypts the keys in the witness's store. The store must
+/// exist, since a join that is interrupted earlier needs the token again.
+fn remove_token(args: &WitnessArgs) {
+    if Service::WITNESS.is_installed_with(args.config.as_deref())
+        && let Err(error) = Service::WITNESS.remove_tokens()
+    {
+        tracing::warn!(error = format!("{error:#}"), "failed to remove the token from this witness; remove it by hand");
+    }
 }
 
 async fn await_address(args: &WitnessArgs, given: Option<IpAddr>, health: &Health) -> IpAddr {

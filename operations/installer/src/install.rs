@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use admin::cluster::ClusterAccess;
 use admin::kubeconfig;
 use anyhow::{Context, Result, bail, ensure};
-use file_util::{atomic_file, text_file};
+use file_util::atomic_file;
 use flag_sources::config_file;
 use machine::data_disk::{DataDisk, Missing};
 use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service, State, install_file};
@@ -27,7 +27,6 @@ pub use observe::start;
 
 /// The directories in which packages install image archives.
 const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
-const TOKEN: &str = "XEBEC_TOKEN=";
 pub const MASTER_IS_READY: &str = "This master is ready.";
 
 pub struct Options {
@@ -75,7 +74,7 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     }
     let has_the_token = role.has_begun() || role.token == service.pending_token();
     if token.is_some() {
-        set_token(service, token)?;
+        service.set_token(token)?;
         // With a token the operator asks for a join, also where data have been.
         if !role.has_begun() {
             atomic_file::remove(&service.data_dir_record())?;
@@ -141,8 +140,9 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
                 service.init().restart()?;
             }
             println!(
-                "This machine joins as soon as {url} responds; `xebec status` shows whether it has. The token stays in {}.",
-                service.environment_file().display()
+                "This machine joins as soon as {url} responds; `xebec status` shows whether it has. The token stays in {}{}.",
+                service.environment_file().display(),
+                if service == Service::WITNESS { " until then" } else { "" }
             );
             return Ok(());
         }
@@ -150,14 +150,14 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
     if needs_start && let Err(error) = start(service).await {
         if worked && args.settings.is_some() {
             fs::rename(service.previous_config_file(), service.config_file())?;
-            set_token(service, None)?;
+            service.set_token(None)?;
             service.init().restart()?;
             bail!("{error}\nThe previous configuration was restored.");
         }
         return Err(error);
     }
     // The service has read it, and it lets others join.
-    set_token(service, None)?;
+    service.set_token(None)?;
     println!("{}", observe::outcome(role).await?);
     if service == Service::SERVER {
         show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone(), args.on_loopback)?;
@@ -226,34 +226,6 @@ fn confirm_downgrade(service: Service) -> Result<()> {
     admin::prompt::confirm_at_terminal("Downgrade?")
 }
 
-/// Sets or removes the token in the service's environment file. Other variables in the file, such as those of a proxy, are kept.
-fn set_token(service: Service, token: Option<&str>) -> Result<()> {
-    let file = service.environment_file();
-    let text = if file.exists() {
-        text_file::read(&file).with_context(|| format!("cannot read {}", file.display()))?
-    } else {
-        String::new()
-    };
-    let others = text.lines().filter(|line| !line.starts_with(TOKEN));
-    let mut text: String = others.flat_map(|line| [line, "\n"]).collect();
-    text.extend(token.map(|token| format!("{TOKEN}{}\n", quoted(token.trim()))));
-    if text.is_empty() {
-        atomic_file::remove(&file)?
-    } else {
-        atomic_file::write_private(&file, text)?
-    }
-    Ok(())
-}
-
-/// Quotes a value so that both systemd's `EnvironmentFile` and a shell read it correctly.
-fn quoted(value: &str) -> String {
-    if value.chars().all(|c| c.is_ascii_alphanumeric() || ":._-".contains(c)) {
-        return value.to_owned();
-    }
-    let escaped = ['\\', '"', '$', '`'].iter().fold(value.to_owned(), |text, c| text.replace(*c, &format!("\\{c}")));
-    format!("\"{escaped}\"")
-}
-
 fn provide_images(data_dir: &Path) -> Result<()> {
     let images = data_dir.join("agent/images");
     atomic_file::private_folder(&images)?;
@@ -275,19 +247,4 @@ pub fn show_access(cluster: &ClusterAccess, copy: Option<PathBuf>, on_loopback: 
     }
     println!("  kubectl get nodes");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn join_token_is_quoted_so_that_both_systemd_and_a_shell_read_it_correctly() {
-        for (token, expected) in [
-            ("K10ab::c.d-e_f", "K10ab::c.d-e_f"),
-            ("two words", r#""two words""#),
-            (r#"a"b\c"#, r#""a\"b\\c""#),
-            ("$HOME`id`", r#""\$HOME\`id\`""#),
-        ] {
-            assert_eq!(super::quoted(token), expected);
-        }
-    }
 }

@@ -73,7 +73,7 @@ impl FormerRole {
             return Ok(false);
         }
         successor.init().uninstall()?;
-        super::set_token(successor, None)?;
+        successor.set_token(None)?;
         atomic_file::remove(&successor.config_file())?;
         super::install_unit(self.0, program, &args.role)?;
         self.0.init().enable()?;

@@ -48,14 +48,20 @@ fn a_witness_is_installed_upgraded_and_removed() -> Result<()> {
 }
 
 #[test]
-fn installation_fails_for_a_witness_that_a_reset_has_left_out() -> Result<()> {
+fn witness_removes_its_token_and_is_not_installed_again_after_a_reset() -> Result<()> {
     let network = Network::new()?;
     let master = boot(&network, 11, "master-1")?;
     let witness = boot(&network, 12, "router")?;
-    master.run("xebec install server --disable-agent")?;
-    let token = master.run("xebec token create --role witness")?;
+    let token = "0123456789abcdef0123456789abcdef";
     let join = format!("xebec install witness --join https://{}:6443 --token {token}", master.host.address);
-    witness.run(&join)?;
+    contains(&witness.run(&join)?, "joins as soon as")?;
+    witness.run(&format!("systemctl restart --no-block xebec-witness; grep {token} /etc/xebec/witness.env"))?;
+    master.run(&format!("xebec install server --disable-agent --token {token}"))?;
+    let has_no_token = format!("xebec status; if grep -r {token} /etc/xebec; then exit 1; fi");
+    eventually("the witness has joined, and removed its token", WAIT_TIMEOUT, || witness.run(&has_no_token))?;
+    // Version 0.6 left the token there.
+    witness.run(&format!("echo XEBEC_TOKEN={token} >/etc/xebec/witness.env; systemctl restart xebec-witness"))?;
+    eventually("the witness removes the token at its start", WAIT_TIMEOUT, || witness.run(&has_no_token))?;
     master.run("xebec cluster reset")?;
     eventually("the witness notices", WAIT_TIMEOUT, || witness.fail("xebec status"))?;
     contains(&witness.fail(&join)?, "replace this witness")
