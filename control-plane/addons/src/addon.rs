@@ -134,6 +134,11 @@ impl Addon {
         }
     }
 
+    /// Returns whether the file was deliberately deleted on the last master that had it. A bundled manifest has no file.
+    pub fn is_deleted(&self) -> bool {
+        self.sources.is_empty() && self.digest.is_empty() && !is_bundled(&self.file)
+    }
+
     pub fn has(&self, id: &ObjectId) -> bool {
         self.inventory.contains(id) || self.held.iter().any(|(held, _)| held == id)
     }

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
+use std::sync::LazyLock;
 
 use api_client::{Client, Verb, escape};
-use api_machinery::{ObjectExt, ObjectMutExt, PartialObject, Status};
+use api_machinery::{KindTable, ObjectExt, ObjectMutExt, PartialObject, Status};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -85,6 +86,12 @@ impl ObjectId {
                 && (self.namespace == other.namespace
                     || matches!((&*self.namespace, &*other.namespace), ("", _) | ("default", "")))
         })
+    }
+
+    /// Returns whether the object is a custom resource.
+    pub fn is_custom(&self) -> bool {
+        static BUILT_IN: LazyLock<KindTable> = LazyLock::new(KindTable::all);
+        BUILT_IN.kind(&self.group, &self.kind).is_none()
     }
 
     /// Returns the object's rank. Objects are applied in order of rank, and pruned in reverse order.

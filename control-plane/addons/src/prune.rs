@@ -2,9 +2,8 @@
 //! data.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
-use api_machinery::{KindTable, ObjectExt, Status, deployer_of, group_version};
+use api_machinery::{ObjectExt, Status, deployer_of, group_version};
 use serde_json::Value;
 
 use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
@@ -39,9 +38,9 @@ impl<'a> Pruner<'a> {
         Self { api, owners: None }
     }
 
-    /// Deletes an object that is no longer in its add-on's manifest, if that is safe. `is_confirmed` says whether a master saw the object
-    /// being removed from the manifest file; without that, the object is kept.
-    pub async fn prune(&mut self, id: &ObjectId, is_confirmed: bool) -> Result<Pruned, Status> {
+    /// Deletes an object that is no longer in its add-on's manifest, if that is safe. `doubt` is a reason to keep the object that
+    /// follows from how it left its manifest.
+    pub async fn prune(&mut self, id: &ObjectId, doubt: Option<Reason>) -> Result<Pruned, Status> {
         let Some((path, live)) = self.api.find(id).await?.filter(|(_, live)| is_managed(live) && !is_gateway_crd(live))
         else {
             return Ok(Pruned::Nothing);
@@ -51,8 +50,8 @@ impl<'a> Pruner<'a> {
             reason
         } else if !is_created(&live) || deployer_of(&live).is_some() {
             Reason::Adopted
-        } else if !is_confirmed {
-            Reason::Unconfirmed
+        } else if let Some(reason) = doubt {
+            reason
         } else {
             self.api.delete(path, live.uid()).await?;
             return Ok(Pruned::Deleted);
@@ -118,8 +117,7 @@ impl<'a> Pruner<'a> {
 
 /// Returns whether the object is a custom resource with a finalizer.
 fn has_custom_finalizer(id: &ObjectId, object: &Value) -> bool {
-    static BUILT_IN: LazyLock<KindTable> = LazyLock::new(KindTable::all);
-    object.finalizers().next().is_some() && BUILT_IN.kind(&id.group, &id.kind).is_none()
+    object.finalizers().next().is_some() && id.is_custom()
 }
 
 /// Returns whether the object is a StatefulSet whose PersistentVolumeClaims are deleted with it. This is read from its retention policy,

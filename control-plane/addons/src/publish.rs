@@ -107,6 +107,8 @@ async fn publish(
         addon.observe(&observer, file);
         if let Some(removed) = removals.confirmed.get(&addon.file) {
             addon.confirm_removal(removed, config.cluster_id);
+            // The deletion of a file removes no custom resource, even if another master's copy, which lacks it, takes effect.
+            addon.removed.retain(|id| file.is_some() || !id.is_custom());
         }
         if addon != before
             && let Err(status) = secrets::save(client, &mut addon).await

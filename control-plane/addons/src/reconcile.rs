@@ -180,16 +180,12 @@ impl Reconciler {
         let mut unwanted = Vec::new();
         for (at, addon) in addons.iter().enumerate().filter(|(_, addon)| !self.problems.has(&addon.file)) {
             for id in addon.inventory.iter().filter(|id| !is_wanted(id)) {
-                // An object that several files had must have been removed from each.
-                let is_confirmed = addons.iter().all(|other| {
-                    !other.has(id) || other.is_removal_confirmed(id, self.cluster_id) && !self.problems.has(&other.file)
-                });
-                unwanted.push((id.rank(), id.clone(), at, is_confirmed));
+                unwanted.push((id.rank(), id.clone(), at, self.doubt(id, addons)));
             }
         }
         unwanted.sort();
         let (mut pruner, mut updated) = (Pruner::new(api), addons.to_vec());
-        while let Some((_, id, at, is_confirmed)) = unwanted.pop() {
+        while let Some((_, id, at, doubt)) = unwanted.pop() {
             let Addon { file, held, inventory, .. } = &mut updated[at];
             let chart = ObjectId { kind: "HelmChart".into(), ..id.clone() };
             let has_left_with_chart =
@@ -197,7 +193,7 @@ impl Reconciler {
             let outcome = if has_left_with_chart {
                 Ok(Pruned::Held(Reason::ConfiguresChart))
             } else {
-                pruner.prune(&id, is_confirmed).await
+                pruner.prune(&id, doubt).await
             };
             match outcome {
                 Ok(Pruned::Deleted) => self.record(file, "Pruned", format!("deleted {id}")),
@@ -219,6 +215,18 @@ impl Reconciler {
             }
             self.update(addon, |addon| *addon = updated).await;
         }
+    }
+
+    /// Returns why the way in which an object has left its manifests does not allow pruning it. An object that several files had must have
+    /// been removed from each.
+    fn doubt(&self, id: &ObjectId, addons: &[Addon]) -> Option<Reason> {
+        addons.iter().filter(|addon| addon.has(id)).find_map(|addon| {
+            if id.is_custom() && addon.is_deleted() {
+                return Some(Reason::CustomResource);
+            }
+            let is_confirmed = addon.is_removal_confirmed(id, self.cluster_id) && !self.problems.has(&addon.file);
+            (!is_confirmed).then_some(Reason::Unconfirmed)
+        })
     }
 
     /// Updates each add-on's list of held objects, which are those that were not pruned although no manifest has them any more. An object

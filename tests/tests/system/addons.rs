@@ -103,7 +103,13 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
         fs::remove_file(folder.join(file))?;
     }
     prints(&kubectl, VALUES, "cä")?;
-    prints(&kubectl, MASTS, "2")?;
+    has_event(&kubectl, "kept Boat sea/one")?;
+    prints(&kubectl, MASTS, "2 3")?;
+    let deletion = "delete -n sea Boat.sea.example/one";
+    eventually("the custom resource is listed", WAIT_TIMEOUT, || {
+        contains(&xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string()), deletion)
+    })?;
+    kubectl.run(deletion)?;
     has_event(&kubectl, "kept CustomResourceDefinition")?;
     has_event(&kubectl, "kept Namespace sea")?;
     ensure!(uid()? == first, "an object that moved to another file was replaced");

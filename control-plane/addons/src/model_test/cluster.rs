@@ -115,10 +115,19 @@ impl Cluster {
 
     /// Sends a request to `path`, which is relative to `/api/v1/namespaces`.
     pub async fn call(&self, verb: Verb, path: &str, body: Value) -> Value {
+        self.request(verb, format!("/api/v1/namespaces/{path}"), body).await
+    }
+
+    /// Returns the names of the objects at the absolute `path`.
+    pub async fn names(&self, path: &str) -> Vec<String> {
+        let list = self.request(Verb::Get, path.to_owned(), Value::Null).await;
+        list.list(&["items"]).iter().map(|object| object.name().to_owned()).collect()
+    }
+
+    async fn request(&self, verb: Verb, path: String, body: Value) -> Value {
         let user = User { name: "admin".into(), groups: vec!["system:masters".into()] };
         let client = Client::new(self.server.backend(), Arc::new(user));
-        let response =
-            client.raw(verb, format!("/api/v1/namespaces/{path}"), "application/json", body.to_string().into());
+        let response = client.raw(verb, path, "application/json", body.to_string().into());
         serde_json::from_slice(&response.await.unwrap()).unwrap()
     }
 

@@ -50,3 +50,42 @@ async fn edited_copy_of_the_bundled_manifests_takes_effect_and_deletes_nothing()
     }
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn custom_resource_is_pruned_when_it_leaves_its_file_but_not_when_the_file_is_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let mut cluster = Cluster::restore(directory, Txn::default()).await;
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "boats.sea.example"},
+        "spec": {"group": "sea.example", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"}, "versions": [version]}});
+    let boat = |name: &str| json!({"apiVersion": "sea.example/v1", "kind": "Boat", "metadata": {"name": name}});
+    let write = |file: &str, objects: &[Value]| {
+        let text = String::from_iter(objects.iter().map(|object| format!("---\n{object}\n")));
+        fs::write(directory.join("a").join(file), text).unwrap();
+    };
+    fs::create_dir(directory.join("a")).unwrap();
+    write("crd.yaml", &[crd]);
+    write("edited.yaml", &[config_map("stays"), boat("edited")]);
+    write("deleted.yaml", &[config_map("goes"), boat("deleted")]);
+    assert_eq!(restart(&mut cluster, directory).await, Vec::<String>::new());
+    assert_eq!(cluster.names("/apis/sea.example/v1/boats").await, ["deleted", "edited"]);
+
+    write("edited.yaml", &[config_map("stays")]);
+    sleep(SETTLE).await;
+    fs::remove_file(directory.join("a/deleted.yaml")).unwrap();
+    sleep(SETTLE).await;
+    assert_eq!(restart(&mut cluster, directory).await, Vec::<String>::new());
+    assert_eq!(cluster.names("/apis/sea.example/v1/boats").await, ["deleted"]);
+    assert_eq!(cluster.names("/api/v1/namespaces/default/configmaps").await, ["stays"]);
+    let secrets = cluster.list("kube-system/secrets").await;
+    let held = secrets.iter().flat_map(|secret| crate::held_back(secret.to_string().as_bytes()));
+    assert_eq!(
+        Vec::from_iter(held.map(|held| format!("{}: {}", held.command, held.reason))),
+        [
+            "kubectl delete -n default Boat.sea.example/deleted: its file was deleted, and its operator may delete data with it"
+        ]
+    );
+    cluster.stop().await;
+}
