@@ -64,6 +64,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     nodes.on_change(move |change| match change {
         Change::Applied { old: Some(old), new }
             if inputs::serving_addresses(old) == inputs::serving_addresses(new)
+                && inputs::turns_selection_on(old) == inputs::turns_selection_on(new)
                 && inputs::announced(old) == inputs::announced(new)
                 && inputs::unusable(old) == inputs::unusable(new) => {}
         _ => on_node(),
@@ -199,8 +200,9 @@ impl LoadBalancers {
         let mut external = ExternalUsers::default();
         let requests: Vec<_> = ours.iter().map(|service| self.request(service, &supply, &mut external)).collect();
         let results = assign::assign(&requests, &supply);
-        self.warn(&ours, &requests, &results);
-        let desired = results.into_iter().map(|result| Some(Desired::of(result, &holders)));
+        self.warn(&ours, &requests, &results, &supply);
+        let desired =
+            requests.iter().zip(results).map(|(request, result)| Some(Desired::of(request, result, &holders)));
         decided.extend(ours.into_iter().zip(desired));
         decided
     }
@@ -226,8 +228,7 @@ impl LoadBalancers {
     }
 
     fn request(&self, service: &Service, supply: &Supply, external: &mut ExternalUsers) -> Request {
-        let mut request =
-            inputs::request(service, &supply.pool, || self.slices_of(service.namespace(), service.name()));
+        let mut request = inputs::request(service, supply, || self.slices_of(service.namespace(), service.name()));
         // What it has at a pool address, it does not have on the nodes.
         let is_pooled = status::condition(service).is_some_and(|c| c.reason == status::POOL_ADDRESS);
         let new = request.ports.iter().filter(|port| is_pooled || !request.granted.contains(port));
@@ -251,18 +252,27 @@ impl LoadBalancers {
     }
 
     /// Records one warning Event for each setting of a LoadBalancer Service that the API accepted but that has no effect.
-    fn warn(&self, services: &[&Arc<Service>], requests: &[Request], results: &[Result<Assignment, Unassigned>]) {
+    fn warn(
+        &self,
+        services: &[&Arc<Service>],
+        requests: &[Request],
+        results: &[Result<Assignment, Unassigned>],
+        supply: &Supply,
+    ) {
         let (recorder, mut warned) = (&self.context.recorder, self.warned.lock());
         let before = std::mem::take(&mut *warned);
         let mut is_new = |uid: &str, message: &str| {
             let key = (uid.to_owned(), message.to_owned());
             warned.insert(key.clone()) && !before.contains(&key)
         };
-        let has_selected_nodes = self.nodes.list().iter().any(|node| migration::is_selected_for_k3s(node));
         for ((service, request), result) in services.iter().zip(requests).zip(results) {
-            let mut ignored = migration::ignored(service, !request.requested.is_empty(), has_selected_nodes);
+            let mut ignored = migration::ignored(service, !request.requested.is_empty());
             if let Ok(assigned) = result {
                 ignored.extend(migration::unmet(service, &assigned.addresses));
+                let selector = request.node_selector_text().filter(|_| assigned.place.is_pool());
+                ignored.extend(
+                    selector.map(|labels| format!("Nodes without k3s' labels {labels} announce pool addresses too")),
+                );
             }
             let unserved = result.iter().flat_map(|assigned| assigned.ports.values().flatten()).take(1);
             let unserved = unserved.map(|error| (error.reason(), error.to_string()));
@@ -273,7 +283,7 @@ impl LoadBalancers {
             }
             let on_nodes = result.iter().filter(|assigned| !assigned.place.is_pool());
             for (port, _) in on_nodes.flat_map(|assigned| &assigned.ports).filter(|(_, error)| error.is_none()) {
-                for pod in self.node_ports.pods(request, port) {
+                for pod in self.node_ports.pods(request, port, supply) {
                     let message = format!(
                         "hostPort {}/{} gets no traffic: Service {}/{} had that port of the nodes first",
                         port.1, port.0, request.namespace, request.name
@@ -299,6 +309,7 @@ impl LoadBalancers {
         Supply {
             pool: self.context.options.load_balancer_pool.clone(),
             nodes: nodes.iter().filter_map(serving).collect(),
+            selects_nodes: nodes.iter().any(|node| inputs::turns_selection_on(node)),
             in_use: nodes.iter().flat_map(|node| inputs::node_addresses(node, "InternalIP")).collect(),
             unusable: nodes.iter().flat_map(|node| inputs::unusable(node)).collect(),
             reserved_ports: inputs::reserved_ports(

@@ -5,6 +5,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/scheduling/corev1`.
 
+pub mod k3s_load_balancer;
 mod labels;
 mod node;
 mod node_affinity;

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use corev1_helpers::{Labels, k3s_load_balancer};
 use file_util::atomic_file;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
@@ -36,6 +37,8 @@ pub struct LocalNode {
     pub excluded: bool,
     /// Whether the node is labelled to serve load balancers at all its addresses.
     pub serves_all_addresses: bool,
+    /// The labels by which a load balancer chooses its nodes.
+    pub balancer_labels: Labels,
 }
 
 impl Default for LocalNode {
@@ -46,6 +49,7 @@ impl Default for LocalNode {
             eligible: true,
             excluded: false,
             serves_all_addresses: false,
+            balancer_labels: Labels::new(),
         }
     }
 }
@@ -60,6 +64,7 @@ struct Stored {
     eligible: Option<bool>,
     excluded: bool,
     serves_all_addresses: bool,
+    balancer_labels: Labels,
 }
 
 impl From<Stored> for LocalNode {
@@ -69,6 +74,7 @@ impl From<Stored> for LocalNode {
             zone: stored.zone,
             excluded: stored.excluded,
             serves_all_addresses: stored.serves_all_addresses,
+            balancer_labels: stored.balancer_labels,
             eligible: stored.eligible.unwrap_or(true),
         }
     }
@@ -82,6 +88,7 @@ impl From<LocalNode> for Stored {
             zone: node.zone,
             excluded: node.excluded,
             serves_all_addresses: node.serves_all_addresses,
+            balancer_labels: node.balancer_labels,
             eligible: Some(node.eligible),
         }
     }
@@ -113,6 +120,7 @@ impl LocalNode {
                 .labels
                 .iter()
                 .any(|l| l.get(ALL_ADDRESSES).is_some_and(|value| value == "true")),
+            balancer_labels: metadata.labels.as_ref().map(k3s_load_balancer::node_labels).unwrap_or_default(),
             eligible: metadata.deletion_timestamp.is_none() && !taints.any(|t| t.key == TO_BE_DELETED),
         }
     }
@@ -183,6 +191,7 @@ mod tests {
             eligible: true,
             excluded: false,
             serves_all_addresses: false,
+            balancer_labels: Labels::new(),
         };
         assert_eq!(own(node), expect);
         let taints = json!([{"key": TO_BE_DELETED, "effect": "NoSchedule"}]);

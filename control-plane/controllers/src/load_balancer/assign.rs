@@ -6,6 +6,8 @@ use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
+use corev1_helpers::{Labels, has_labels};
+
 /// The maximum number of nodes whose addresses are listed in a LoadBalancer Service's status.
 const MAX_NODES: usize = 100;
 
@@ -28,6 +30,8 @@ pub(super) struct Request {
     /// The addresses that the Service asks for: its `spec.loadBalancerIP`, or one address for each IP family from MetalLB's annotation.
     pub requested: Vec<String>,
     pub selector: BTreeMap<String, String>,
+    /// The labels that a node needs to serve the Service at its own addresses.
+    pub node_selector: Labels,
     /// The nodes that have ready endpoints of the Service. It is set only if the Service has `externalTrafficPolicy: Local`.
     pub local_nodes: Option<BTreeSet<String>>,
     /// The addresses that the Service currently has.
@@ -45,6 +49,8 @@ pub(super) struct NodeAddresses {
     /// Whether the node's service proxy accepts load balancer traffic on the node's InternalIP even if the Service's status does not list
     /// that address. If it does, the status needs to list only the ExternalIP, even when NAT rewrites the destination to the InternalIP.
     pub serves_unlisted: bool,
+    /// The labels that a request's `node_selector` can name.
+    pub labels: Labels,
 }
 
 impl NodeAddresses {
@@ -58,6 +64,8 @@ impl NodeAddresses {
 pub(super) struct Supply {
     pub pool: Vec<RangeInclusive<IpAddr>>,
     pub nodes: BTreeMap<String, NodeAddresses>,
+    /// Whether k3s' labels choose the nodes that serve.
+    pub selects_nodes: bool,
     /// The addresses of all nodes, and of the Services that other controllers serve. They are never assigned from the pool.
     pub in_use: BTreeSet<IpAddr>,
     /// The addresses that nodes have lately been unable to announce. They are assigned only on request, or if no other one is free.
@@ -132,6 +140,8 @@ pub(super) enum Unassigned {
     PoolExhausted,
     #[error("no ready node has an address of the Service's IP families")]
     NoNodes,
+    #[error("no ready node with the labels {0} has an address that the Service can use: label a node")]
+    NoSelectedNodes(String),
 }
 
 impl Unassigned {
@@ -141,7 +151,7 @@ impl Unassigned {
             Self::PortInUse { .. } | Self::PortReserved(_) => "PortUnavailable",
             Self::UnknownAddress(_) | Self::AddressInUse(_) => "AddressUnavailable",
             Self::PoolExhausted => "PoolExhausted",
-            Self::NoNodes => "NoNodes",
+            Self::NoNodes | Self::NoSelectedNodes(_) => "NoNodes",
         }
     }
 }
@@ -186,6 +196,24 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
 }
 
 impl Request {
+    pub fn selects(&self, node: &NodeAddresses) -> bool {
+        has_labels(&self.node_selector, &node.labels)
+    }
+
+    /// Returns `node_selector` as kubectl's `--selector` takes it, unless it is empty.
+    pub fn node_selector_text(&self) -> Option<String> {
+        self.node_selector.iter().map(|(key, value)| format!("{key}={value}")).reduce(|a, b| format!("{a},{b}"))
+    }
+
+    /// Returns whether no node can serve both Services, because they need different values of one label.
+    fn is_on_other_nodes(&self, other: &Self) -> bool {
+        self.node_selector.iter().any(|(key, value)| other.node_selector.get(key).is_some_and(|theirs| theirs != value))
+    }
+
+    fn lacks_nodes(&self) -> Unassigned {
+        self.node_selector_text().map_or(Unassigned::NoNodes, Unassigned::NoSelectedNodes)
+    }
+
     fn asks_for(&self, address: IpAddr) -> bool {
         self.requested.iter().any(|text| text.parse() == Ok(address))
     }
@@ -274,7 +302,8 @@ impl<'a> Taken<'a> {
 
     fn conflict_at(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
         let ports = self.ports.get(&place.pool_address());
-        let mut users = ports.and_then(|ports| ports.get(port)).into_iter().flatten();
+        let users = ports.and_then(|ports| ports.get(port)).into_iter().flatten();
+        let mut users = users.filter(|(other, _)| place.is_pool() || !request.is_on_other_nodes(other));
         let user =
             users.find(|(other, at)| at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f)));
         if let Place::Pool(address) = place {
@@ -292,6 +321,8 @@ impl<'a> Taken<'a> {
     /// yet.
     fn addresses(&self, request: &Request) -> Result<Assignment, Unassigned> {
         let is_of_node = |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address));
+        let is_selected =
+            |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address) && request.selects(node));
         let parse = |text: &String| {
             let address = text.parse::<IpAddr>().ok().filter(|a| request.families.contains(&a.is_ipv6()));
             address
@@ -300,14 +331,15 @@ impl<'a> Taken<'a> {
         };
         let requested = request.requested.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let (addresses, place) = match requested[..] {
-            [address] if is_of_node(&address) => (requested, Place::Node(address)),
+            [address] if is_selected(&address) => (requested, Place::Node(address)),
+            [address] if is_of_node(&address) => return Err(request.lacks_nodes()),
             [] if self.supply.pool.is_empty() => {
                 let mut addresses = self.node_addresses(request);
                 if addresses.is_empty() {
                     // While no node is Ready, as when the only one reboots, the Service must not lose its ports.
-                    addresses.extend(request.current.iter().copied().filter(is_of_node));
+                    addresses.extend(request.current.iter().copied().filter(is_selected));
                 }
-                addresses.first().ok_or(Unassigned::NoNodes)?;
+                addresses.first().ok_or_else(|| request.lacks_nodes())?;
                 (addresses, Place::AllNodes)
             }
             _ => {
@@ -322,7 +354,7 @@ impl<'a> Taken<'a> {
     /// Returns the node addresses for a Service. With a local traffic policy, these are the addresses of nodes with endpoints, if there are
     /// any. If there are ExternalIPs, private addresses are left out, as in k3s, because external-dns would publish them.
     fn node_addresses(&self, request: &Request) -> Vec<IpAddr> {
-        let ready = || self.supply.nodes.iter().filter(|(_, node)| node.is_ready);
+        let ready = || self.supply.nodes.iter().filter(|(_, node)| node.is_ready && request.selects(node));
         let local = request.local_nodes.as_ref();
         let local = local.filter(|local| ready().any(|(name, _)| local.contains(name)));
         let chosen = ready().filter(|(name, _)| local.is_none_or(|local| local.contains(*name)));

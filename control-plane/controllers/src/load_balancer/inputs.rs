@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use corev1_helpers::k3s_load_balancer;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use super::assign::{NodeAddresses, Port, Request};
+use super::assign::{NodeAddresses, Port, Request, Supply};
 use super::{migration, status};
 use crate::support::{Meta, is_ready_node};
 
-pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The Node annotation in which the node's agent lists the load balancer pool addresses that it announces on the network. The agent also
 /// sets the annotations `UNUSABLE` and `SERVED`.
@@ -33,11 +33,7 @@ pub(super) fn is_local(service: &Service) -> bool {
 
 /// Builds the description of the addresses and ports that a LoadBalancer Service requests. `slices` returns the Service's EndpointSlices,
 /// and is called only if they are needed.
-pub(super) fn request(
-    service: &Service,
-    pool: &[RangeInclusive<IpAddr>],
-    slices: impl FnOnce() -> Vec<Arc<EndpointSlice>>,
-) -> Request {
+pub(super) fn request(service: &Service, supply: &Supply, slices: impl FnOnce() -> Vec<Arc<EndpointSlice>>) -> Request {
     let spec = service.spec.clone().unwrap_or_default();
     let ports = spec.ports.iter().flatten();
     let ports: BTreeSet<Port> = ports.map(|one| port(one.protocol.as_deref(), one.port)).collect();
@@ -49,8 +45,9 @@ pub(super) fn request(
         granted: status::granted_ports(service, &ports),
         ports,
         occupied: BTreeMap::new(),
-        requested: requested.map_or_else(|| migration::requested_addresses(service, pool), |one| vec![one]),
+        requested: requested.map_or_else(|| migration::requested_addresses(service, &supply.pool), |one| vec![one]),
         selector: spec.selector.unwrap_or_default(),
+        node_selector: k3s_load_balancer::selector(supply.selects_nodes, service.labels()),
         local_nodes: is_local(service).then(|| nodes_with_endpoints(&slices())),
         current: status::addresses(service),
         is_tentative: status::is_tentative(service),
@@ -74,8 +71,13 @@ pub(super) fn serving_addresses(node: &Node) -> Option<NodeAddresses> {
         is_ready: is_ready_node(node),
         external: node_addresses(node, "ExternalIP"),
         internal: node_addresses(node, "InternalIP"),
+        labels: k3s_load_balancer::node_labels(node.labels()),
         serves_unlisted: node.annotation(SERVED).is_some(),
     })
+}
+
+pub(super) fn turns_selection_on(node: &Node) -> bool {
+    k3s_load_balancer::turns_selection_on(node.labels())
 }
 
 /// Returns the pool addresses that a node announces. A node that is not Ready counts as announcing none, because it may be unable to report

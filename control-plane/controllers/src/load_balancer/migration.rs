@@ -1,16 +1,14 @@
-//! Reads the annotations and labels of MetalLB and of k3s' ServiceLB. Some of them take effect, and the rest cause warnings. This module
+//! Reads the annotations of MetalLB. Some of them take effect, and the rest cause warnings. This module
 //! does no I/O.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Service;
 
 use crate::support::Meta;
 
 const METALLB: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
-const K3S_POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
-const K3S_ENABLED: &str = "svccontroller.k3s.cattle.io/enablelb";
 
 fn metallb<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
     METALLB.iter().find_map(|domain| service.annotation(&format!("{domain}/{name}")))
@@ -31,25 +29,15 @@ pub(super) fn is_from_metallb(service: &Service) -> bool {
     metallb(service, "ip-allocated-from-pool").is_some()
 }
 
-/// Returns whether the node has the label with which k3s restricts its ServiceLB to selected nodes.
-pub(super) fn is_selected_for_k3s(node: &Node) -> bool {
-    node.labels().contains_key(K3S_ENABLED)
-}
-
-/// Returns a warning message for each MetalLB or k3s setting of the Service that has no effect in Xebec.
-pub(super) fn ignored(service: &Service, requests_address: bool, has_selected_nodes: bool) -> Vec<String> {
+/// Returns a warning message for each MetalLB setting of the Service that has no effect in Xebec.
+pub(super) fn ignored(service: &Service, requests_address: bool) -> Vec<String> {
     let annotations = [
         ("loadBalancerIPs", "its addresses are not in --load-balancer-pool"),
         ("address-pool", "there is one pool, of which spec.loadBalancerIP picks an address"),
         ("allow-shared-ip", "Services share an address if they all request it in spec.loadBalancerIP"),
     ];
     let unused = annotations.iter().filter(|(name, _)| !requests_address && metallb(service, name).is_some());
-    let unused = unused.map(|(name, why)| format!("MetalLB's annotation {name} is ignored: {why}"));
-    let labels = [(K3S_POOL, service.labels().contains_key(K3S_POOL)), (K3S_ENABLED, has_selected_nodes)];
-    let labels = labels.iter().filter(|(_, is_set)| *is_set).map(|(label, _)| {
-        format!("The label {label} is ignored: all nodes serve, except those labelled {}", super::inputs::EXCLUDED)
-    });
-    unused.chain(labels).collect()
+    unused.map(|(name, why)| format!("MetalLB's annotation {name} is ignored: {why}")).collect()
 }
 
 /// Returns a warning for each of the Service's address settings that MetalLB would reject and that Xebec fulfils only in part, such as

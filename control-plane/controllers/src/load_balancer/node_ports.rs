@@ -41,11 +41,14 @@ impl NodePorts {
     }
 
     /// Returns the pods that use `port` as a host port, except those that the requesting Service selects. Those are no conflict, because
-    /// ingress controllers often have both a host port and a Service for the same port.
-    pub fn pods(&self, request: &Request, port: &Port) -> Vec<Arc<Pod>> {
+    /// ingress controllers often have both a host port and a Service for the same port. Nor are pods on nodes that the Service's
+    /// node selector leaves out.
+    pub fn pods(&self, request: &Request, port: &Port, supply: &Supply) -> Vec<Arc<Pod>> {
         let is_selected = |pod: &Pod| request.selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value));
         let mut pods = self.pods.by_index(INDEX, &key(port));
         pods.retain(|pod| pod.namespace() != request.namespace || request.selector.is_empty() || !is_selected(pod));
+        let node_of = |pod: &Pod| supply.nodes.get(pod.spec.as_ref()?.node_name.as_ref()?);
+        pods.retain(|pod| node_of(pod).is_none_or(|node| request.selects(node)));
         pods
     }
 
@@ -58,7 +61,7 @@ impl NodePorts {
         supply: &Supply,
         external: &mut ExternalUsers,
     ) -> Option<String> {
-        if let Some(pod) = self.pods(request, port).first() {
+        if let Some(pod) = self.pods(request, port, supply).first() {
             return Some(format!("pod {}/{} as a hostPort", pod.namespace(), pod.name()));
         }
         let users = external

@@ -12,13 +12,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::assign::{Assignment, Port, Unassigned};
+use super::assign::{Assignment, Port, Request, Unassigned};
 use crate::support::Meta;
 
 const CONDITION: &str = "xebec.io/LoadBalancer";
 /// The type of the condition that names the nodes that hold a Service's pool addresses. It is false from their assignment
 /// until they are first announced, and absent if they lose their holder later.
 const ANNOUNCED: &str = "xebec.io/Announced";
+/// The type of the condition whose message has the labels that a node needs to serve the Service at its own addresses. Without it, every
+/// node serves. It is written together with the addresses, so that no node serves in between.
+const NODE_SELECTOR: &str = "xebec.io/NodeSelector";
 /// The value of the field `error` in a Service's load balancer status, for a port that the load balancer does not serve.
 const PORT_UNAVAILABLE: &str = "xebec.io/PortUnavailable";
 /// The `loadBalancerClass` that asks for this controller even where another one is the default.
@@ -127,6 +130,7 @@ fn served_at(addresses: &[IpAddr]) -> String {
 #[derive(Debug, Default)]
 pub(super) struct Desired {
     ports: Vec<PortStatus>,
+    node_selector: Option<String>,
     /// The message of the Service's status condition that says which nodes announce the Service's addresses on the network.
     pub holders: Option<String>,
     pub addresses: Vec<IpAddr>,
@@ -136,7 +140,11 @@ pub(super) struct Desired {
 
 impl Desired {
     /// Builds the desired status from an assignment's result. `holders` lists the nodes that announce each pool address.
-    pub fn of(result: Result<Assignment, Unassigned>, holders: &BTreeMap<IpAddr, Vec<String>>) -> Self {
+    pub fn of(
+        request: &Request,
+        result: Result<Assignment, Unassigned>,
+        holders: &BTreeMap<IpAddr, Vec<String>>,
+    ) -> Self {
         let Assignment { addresses, place, ports } = match result {
             Ok(assignment) => assignment,
             Err(error) => return Self::pending(error.reason(), error.to_string()),
@@ -151,6 +159,7 @@ impl Desired {
         });
         Self {
             ports: ports.collect(),
+            node_selector: request.node_selector_text().filter(|_| !place.is_pool()),
             holders: held.reduce(|a, b| format!("{a}; {b}")),
             reason: if place.is_pool() { POOL_ADDRESS } else { "NodeAddresses" },
             message: served_at(&addresses),
@@ -196,10 +205,12 @@ impl Desired {
 
     /// Returns the strategic merge patch for the status, or `None` if the Service's status is up to date.
     pub fn patch(&self, service: &Service, now: Timestamp) -> Option<Value> {
-        let old = condition(service);
+        let (old, old_selector) = (condition(service), condition_of(service, NODE_SELECTOR));
+        let has_selector = old_selector.map(|c| &c.message) == self.node_selector.as_ref();
         if old.is_some_and(|c| c.reason == self.reason && c.message == self.message)
             && addresses(service) == self.addresses
             && ports(service).unwrap_or_default() == self.ports
+            && has_selector
         {
             return None;
         }
@@ -215,6 +226,15 @@ impl Desired {
         if self.reason == POOL_ADDRESS && addresses(service).iter().all(|former| !self.addresses.contains(former)) {
             conditions.push(json!({"type": ANNOUNCED, "status": "False", "reason": "Tentative",
                 "message": "no node has announced the address yet", "lastTransitionTime": Time(now)}));
+        }
+        if !has_selector {
+            conditions.push(match &self.node_selector {
+                Some(labels) => {
+                    json!({"type": NODE_SELECTOR, "status": "True", "reason": "K3sLabels", "message": labels,
+                    "lastTransitionTime": Time(now)})
+                }
+                None => json!({"type": NODE_SELECTOR, "$patch": "delete"}),
+            });
         }
         Some(json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions}))
     }
@@ -237,7 +257,7 @@ impl Desired {
 
 /// Returns the strategic merge patch that removes this controller's entries from the status.
 pub(super) fn release(service: &Service) -> Value {
-    let conditions = [CONDITION, ANNOUNCED].map(|kind| json!({"type": kind, "$patch": "delete"}));
+    let conditions = [CONDITION, ANNOUNCED, NODE_SELECTOR].map(|kind| json!({"type": kind, "$patch": "delete"}));
     let mut status = json!({"conditions": conditions});
     if has_our_ingress(service) {
         status["loadBalancer"] = json!({"ingress": null});

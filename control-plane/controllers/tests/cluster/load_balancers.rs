@@ -141,3 +141,35 @@ async fn pool_address_in_conflict_is_replaced_only_until_it_is_first_announced()
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn labels_of_k3s_choose_the_nodes_of_a_service_while_any_node_has_enablelb() {
+    const ENABLED: &str = "svccontroller.k3s.cattle.io/enablelb";
+    const POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
+    let cluster = Cluster::start_with(|options| options.service_lb = true).await;
+    for (name, address) in [("a", "192.0.2.1"), ("b", "192.0.2.2")] {
+        cluster.nodes.add(name).await;
+        let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+        cluster.merge_into::<Node>("", name, "status", status).await;
+    }
+    create(&cluster, "web", None).await;
+    cluster.merge::<Service>("default", "web", json!({"metadata": {"labels": {POOL: "inside"}}})).await;
+    let selector = format!("{ENABLED}=true,{POOL}=inside");
+    for (labels, addresses, selector) in [
+        (json!({POOL: "inside"}), 2, None),
+        (json!({ENABLED: "true"}), 1, Some(selector.as_str())),
+        (json!({ENABLED: null}), 2, None),
+        (json!({ENABLED: "false"}), 0, None),
+    ] {
+        cluster.merge::<Node>("", "b", json!({"metadata": {"labels": labels}})).await;
+        let holds = |service: &Service| {
+            let status = json!(service.status);
+            let mut conditions = status["conditions"].as_array().into_iter().flatten();
+            let decision = conditions.find(|condition| condition["type"] == "xebec.io/NodeSelector");
+            status["loadBalancer"]["ingress"].as_array().map_or(0, Vec::len) == addresses
+                && decision.and_then(|condition| condition["message"].as_str()) == selector
+        };
+        cluster.eventually::<Service>("default", "web", holds).await;
+    }
+    cluster.stop().await;
+}

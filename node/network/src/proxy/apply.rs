@@ -125,7 +125,7 @@ impl Proxy {
         let listed = inputs.services.state();
         let state = if synced { &*listed } else { start.services(&known)? };
         let first = configs().next()?;
-        let mut own = NodeState { zone: node.zone, ..NodeState::default() };
+        let mut own = NodeState { zone: node.zone, labels: node.balancer_labels, ..NodeState::default() };
         if first.services {
             own.dns_redirects = known.iter().filter(|port| dns.contains(&port.pod_ip)).cloned().collect();
             own.rejected = self.budget.rejected(state, changed.as_ref(), first.mode);

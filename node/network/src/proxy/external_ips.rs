@@ -35,7 +35,7 @@ pub(super) fn conflicts(state: &ServiceState, own: &NodeState) -> BTreeMap<Key, 
     }
     let mut owners = BTreeMap::<IpAddr, BTreeMap<_, &str>>::new();
     for balancer in state.services().filter(|s| s.granted_ports.is_some() && !own.rejected.contains(&s.key())) {
-        let unlisted = own.addresses.iter().filter(|_| balancer.at_node_addresses);
+        let unlisted = own.addresses.iter().filter(|_| own.serves_at_own_addresses(balancer));
         for address in unlisted.chain(&balancer.load_balancer_ips).filter(|ip| wanted.contains(ip)) {
             let ports = balancer.granted_ports.iter().flatten();
             owners.entry(*address).or_default().extend(ports.map(|port| (*port, balancer.namespace.as_str())));

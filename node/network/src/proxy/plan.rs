@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use corev1_helpers::{Labels, has_labels};
 use ipnet::IpNet;
 
 use super::cluster_dns::or_built_in;
@@ -34,10 +35,19 @@ pub(super) struct NodeState {
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Whether this node also serves LoadBalancer Services at 127.0.0.1.
     pub(super) at_localhost: bool,
+    /// The labels by which a load balancer chooses its nodes.
+    pub(super) labels: Labels,
     /// The Services with an entry in `externalIPs` that would take an address and port from a LoadBalancer Service.
     pub(super) conflicts: BTreeMap<Key, Conflict>,
     /// The Services that get no proxy rules because they exceed their namespace's size limit.
     pub(super) rejected: BTreeSet<Key>,
+}
+
+impl NodeState {
+    /// Returns whether this node serves a LoadBalancer Service at `addresses`, even if the Service's status does not list them.
+    pub(super) fn serves_at_own_addresses(&self, service: &ServiceInfo) -> bool {
+        service.at_node_addresses && has_labels(&service.node_selector, &self.labels)
+    }
 }
 
 /// What the service proxy's rules must do for all Services or for some of them, and for the host ports.
@@ -233,6 +243,7 @@ fn in_family(service: &Arc<ServiceInfo>, config: &ProxyConfig, own: &NodeState) 
     if config.node_ip.is_some_and(|ip| ranges.iter().any(|range| range.contains(&ip))) {
         ranges.extend(seen.load_balancer_ips.iter().copied().map(IpNet::from));
     }
+    seen.at_node_addresses = own.serves_at_own_addresses(service);
     if seen.at_node_addresses {
         // The bridge, the tunnels and the cluster DNS have addresses of this node too.
         let is_inside =

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use corev1_helpers::Labels;
 use features::{Features, Gate};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerStatus, ServiceSpec};
@@ -39,6 +40,7 @@ struct Condition {
     r#type: String,
     status: String,
     reason: String,
+    message: String,
 }
 
 impl ServiceStatus {
@@ -49,6 +51,13 @@ impl ServiceStatus {
             .iter()
             .flatten()
             .any(|c| c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == reason)
+    }
+
+    /// Returns the labels that the condition `xebec.io/NodeSelector` lists as `KEY=VALUE,…`.
+    fn node_selector(&self) -> Labels {
+        let conditions = self.conditions.iter().flatten().filter(|c| c.r#type == "xebec.io/NodeSelector");
+        let labels = conditions.flat_map(|c| c.message.split(',')).filter_map(|label| label.split_once('='));
+        labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 
     fn granted_ports(&self) -> Option<BTreeSet<(Protocol, u16)>> {
@@ -143,6 +152,9 @@ pub struct ServiceInfo {
     /// status does not list that address.
     #[serde(default)]
     pub at_node_addresses: bool,
+    /// The labels that a node needs for `at_node_addresses` to apply to it. The controller decides them, because they depend on all nodes.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub node_selector: Labels,
     #[serde(default)]
     pub uid: String,
     #[serde(with = "crate::as_text")]
@@ -257,6 +269,7 @@ impl ServiceInfo {
             load_balancer_ips,
             granted_ports: service.status.as_ref().and_then(ServiceStatus::granted_ports),
             at_node_addresses: is_at_node_addresses(service),
+            node_selector: service.status.as_ref().map(ServiceStatus::node_selector).unwrap_or_default(),
             uid: metadata.uid.clone().unwrap_or_default(),
             source_ranges: source_ranges(service),
             affinity,

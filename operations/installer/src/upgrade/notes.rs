@@ -1,5 +1,6 @@
 //! The notes of docs/upgrade-notes.md that objects or machines can decide. Each note lists what it affects.
 
+mod load_balancers;
 mod objects;
 
 use std::time::SystemTime;
@@ -157,6 +158,12 @@ static NOTES: &[Note] = &[
         stops: false,
         text: "the mirrors of registries.yaml also apply to a registry that has only certificates in",
         affects: Affects::Machines("docker-certificates"),
+    },
+    Note {
+        since: V0_7,
+        stops: true,
+        text: "k3s' labels enablelb and lbpool choose the nodes of a load balancer, so correct or remove them for",
+        affects: Affects::Found(|client| Box::pin(load_balancers::that_lose_nodes(client))),
     },
 ];
 

@@ -298,6 +298,7 @@ fn load_balancer_service_gets_the_node_addresses_if_there_is_no_pool() -> Result
     eventually("the node responds", WAIT_TIMEOUT, || served_by(address))?;
     contains(&kubectl.run("get service web")?, &address.to_string())?;
     further_addresses_need_a_label(&master, &kubectl)?;
+    labels_of_k3s_choose_the_nodes(&kubectl, address)?;
     external_ips_and_load_balancers_take_no_port_from_each_other(&kubectl, address)?;
     kubectl.run("create service loadbalancer second --tcp=80")?;
     eventually("the conflict is shown", WAIT_TIMEOUT, || {
@@ -316,6 +317,22 @@ fn load_balancer_service_gets_the_node_addresses_if_there_is_no_pool() -> Result
     eventually("the port goes to the next", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get service second")?, &address.to_string())
     })
+}
+
+fn labels_of_k3s_choose_the_nodes(kubectl: &Kubectl, address: Ipv4Addr) -> Result<()> {
+    let label = "svccontroller.k3s.cattle.io/enablelb";
+    let node = serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "inside", "labels": {label: "true"}}});
+    kubectl.run_with("create -f -", &node.to_string())?;
+    let status = r#"{"status":{"addresses":[{"type":"InternalIP","address":"192.0.2.7"}],"conditions":[{"type":"Ready","status":"True"}]}}"#;
+    kubectl.run(&format!("patch node inside --subresource=status -p {status}"))?;
+    eventually("only the labelled node serves", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("get service web")?, "192.0.2.7")?;
+        ensure!(connect(address, 80).is_err(), "the node without the label still serves");
+        Ok(())
+    })?;
+    kubectl.run(&format!("label node node-0 {label}=true"))?;
+    kubectl.run("delete node inside")?;
+    eventually("the node serves again", WAIT_TIMEOUT, || served_by(address)).map(drop)
 }
 
 fn further_addresses_need_a_label(node: &Machine, kubectl: &Kubectl) -> Result<()> {

@@ -6,7 +6,7 @@ fn ip(text: &str) -> IpAddr {
     text.parse().expect("an address")
 }
 
-/// Parses a test request of the form `PORT [want=IP] [has=IP] [local=NODE] [app=LABEL] [ns=NAME] [dual]`.
+/// Parses a test request of the form `PORT [want=IP] [has=IP] [local=NODE] [app=LABEL] [on=POOL] [ns=NAME] [dual]`.
 fn request(text: &str) -> Request {
     let mut request = Request { families: vec![false], name: "s".into(), ..Request::default() };
     for word in text.split(' ') {
@@ -15,6 +15,7 @@ fn request(text: &str) -> Request {
             Some(("app", app)) => request.selector.extend([("app".into(), app.into())]),
             Some(("has", address)) => request.current.push(ip(address)),
             Some(("local", node)) => request.local_nodes = Some([node.into()].into()),
+            Some(("on", pool)) => request.node_selector = in_pool(pool),
             Some((_, namespace)) => request.namespace = namespace.into(),
             None if word == "dual" => request.families.push(true),
             None => drop(request.ports.insert(("TCP".into(), word.parse().expect("a port")))),
@@ -26,13 +27,19 @@ fn request(text: &str) -> Request {
     request
 }
 
+fn in_pool(name: &str) -> Labels {
+    [("pool".into(), name.into())].into()
+}
+
 fn supply(pool: bool) -> Supply {
-    let node = |internal| NodeAddresses { is_ready: true, internal, ..NodeAddresses::default() };
+    let node = |name: &str, internal| {
+        (name.to_owned(), NodeAddresses { is_ready: true, internal, labels: in_pool(name), ..NodeAddresses::default() })
+    };
     let ranges = [ip("10.0.1.1")..=ip("10.0.1.3"), ip("fd01::1")..=ip("fd01::ffff:ffff")];
     Supply {
         pool: ranges.into_iter().filter(|_| pool).collect(),
-        nodes: [("a".into(), node(vec![ip("10.0.0.1"), ip("fd00::1")])), ("b".into(), node(vec![ip("10.0.0.2")]))]
-            .into(),
+        nodes: [node("a", vec![ip("10.0.0.1"), ip("fd00::1")]), node("b", vec![ip("10.0.0.2")])].into(),
+        selects_nodes: true,
         in_use: [ip("10.0.1.2")].into(),
         unusable: BTreeSet::new(),
         reserved_ports: [("TCP".into(), 22)].into(),
@@ -48,6 +55,24 @@ fn check(pool: bool, rows: &[(&str, &str)]) {
         };
         assert_eq!(found, *expect, "{text}");
     }
+}
+
+#[test]
+fn service_gets_only_the_nodes_that_it_selects_and_shares_ports_with_other_pools_of_nodes() {
+    check(
+        false,
+        &[
+            ("80 on=a", "10.0.0.1"),
+            ("80 on=b", "10.0.0.2"),
+            ("80 on=b", "PortUnavailable"),
+            ("80", "PortUnavailable"),
+            ("81 on=a local=b", "10.0.0.1"),
+            ("82 on=c has=10.0.0.1", "NoNodes"),
+            ("83 on=a want=10.0.0.1", "10.0.0.1"),
+            ("84 on=a want=10.0.0.2", "NoNodes"),
+        ],
+    );
+    check(true, &[("80 on=a want=10.0.1.1", "10.0.1.1"), ("80 on=b want=10.0.1.1", "AddressUnavailable")]);
 }
 
 #[test]

@@ -165,6 +165,28 @@ fn load_balancer_at_all_addresses_leaves_the_nodes_own_loopback_ports_alone() {
 }
 
 #[test]
+fn load_balancer_is_served_at_a_nodes_own_addresses_only_if_its_node_selector_matches() {
+    let (addresses, labels) = ([[192, 0, 2, 7].into()].into(), [("a".into(), "b".into())].into());
+    let own = NodeState { at_localhost: true, addresses, labels, ..NodeState::default() };
+    for (selector, expected) in [(None, 3), (Some("a=b"), 3), (Some("a=c"), 1), (Some("a=b,c=d"), 1)] {
+        let mut conditions =
+            vec![json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "NodeAddresses"})];
+        conditions.extend(
+            selector.map(|labels| json!({"type": "xebec.io/NodeSelector", "status": "True", "message": labels})),
+        );
+        let ingress = json!([{"ip": "192.0.2.9", "ports": [{"port": 80, "protocol": "TCP"}]}]);
+        let service = json!({"metadata": {"namespace": "ns", "name": "web"},
+            "spec": {"type": "LoadBalancer", "clusterIP": "10.43.0.5", "ports": [{"port": 80}]},
+            "status": {"conditions": conditions, "loadBalancer": {"ingress": ingress}}});
+        let mut state = ServiceState::default();
+        state.apply_service(ServiceInfo::from_api(&serde_json::from_value(service).unwrap()).unwrap());
+        let plan = Plan::new(&state, None, &config(), &own, &[]);
+        let served = plan.services.values().flatten().flat_map(|planned| &planned.service.load_balancer_ips);
+        assert_eq!(served.count(), expected, "{selector:?}");
+    }
+}
+
+#[test]
 fn long_service_names_get_distinct_chain_names() {
     let long = "n".repeat(63);
     let service = |name: &str| ServiceInfo {

@@ -16,7 +16,7 @@ const PAGE: u32 = 500;
 const PULL_SECRET_TYPES: [&str; 2] = ["kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg"];
 
 /// Calls `visit` with each object of the collection at `path`.
-async fn each(client: &Client, path: &str, mut visit: impl FnMut(&Value)) -> Result<()> {
+pub async fn each(client: &Client, path: &str, mut visit: impl FnMut(&Value)) -> Result<()> {
     let mut parameters = ListParams::default().limit(PAGE);
     loop {
         let page: Value = match client.request(Request::new(path).list(&parameters)?).await {
