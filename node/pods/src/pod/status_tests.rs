@@ -272,6 +272,19 @@ fn an_evicted_pod_fails_once_stopped_and_keeps_that_status_after_its_containers_
     assert_eq!(crate::pod::status_writer::patch(&failed, &later), Some(json!({"conditions": [condition]})));
 }
 
+/// A restarted agent has no results, and gets none from a probe whose responses are cut off.
+#[test]
+fn ready_container_stays_ready_while_its_probe_has_no_result() {
+    let spec = json!({"containers": [{"name": "a", "readinessProbe": {"httpGet": {"port": 80}}}]});
+    let is_ready = |status: &PodStatus| status.container_statuses.iter().flatten().any(|one| one.ready);
+    let mut seen = observed(vec![container("a", State::Running, 0)]);
+    seen.probes.insert("id-a".into(), ProbeResults { readiness: Some(true), ..ProbeResults::default() });
+    let ready = status_of(spec.clone(), &seen, &PodStatus::default());
+    seen.probes.clear();
+    assert!(is_ready(&status_of(spec.clone(), &seen, &ready)));
+    assert!(!is_ready(&status_of(spec, &seen, &PodStatus::default())));
+}
+
 #[test]
 fn a_pod_is_pending_while_an_init_container_runs_again() {
     let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});

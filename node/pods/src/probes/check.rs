@@ -13,7 +13,7 @@ use crate::interfaces::Runtime;
 use crate::kuberuntime::expand::expand_static;
 use crate::planted::Fault;
 use crate::probes::http_get;
-use crate::probes::http_get::Target;
+use crate::probes::http_get::{Response, Target};
 
 /// The `User-Agent` of the requests of probes.
 pub(super) fn user_agent(features: Features) -> String {
@@ -30,7 +30,7 @@ pub(super) enum Outcome {
     /// The probe succeeded, with a warning for the container's owner.
     Warning(String),
     Failure(String),
-    /// The probe could not be executed, so it has neither succeeded nor failed.
+    /// The probe could not be executed or got only half a response, so it has neither succeeded nor failed.
     Unknown(String),
 }
 
@@ -95,11 +95,13 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
 
 async fn http(target: &Target, limit: Duration, features: Features) -> Outcome {
     match target.get(&user_agent(features), limit).await {
-        Ok(response) if (200..300).contains(&response.status) => Outcome::Success,
-        Ok(response) if (300..400).contains(&response.status) => {
-            Outcome::Warning(format!("Probe terminated redirects, Response body: {}", response.body))
+        // The kubelet discards such a result, whatever its status.
+        Ok(Response { body: Err(error), .. }) => Outcome::Unknown(error.to_string()),
+        Ok(Response { status: 200..300, .. }) => Outcome::Success,
+        Ok(Response { status: 300..400, body: Ok(body) }) => {
+            Outcome::Warning(format!("Probe terminated redirects, Response body: {body}"))
         }
-        Ok(response) => Outcome::Failure(format!("HTTP probe failed with statuscode: {}", response.status)),
+        Ok(Response { status, .. }) => Outcome::Failure(format!("HTTP probe failed with statuscode: {status}")),
         Err(error) => Outcome::Failure(error.to_string()),
     }
 }
@@ -118,5 +120,46 @@ async fn grpc(host: &str, port: u16, service: String, limit: Duration, features:
         Ok(Ok(status)) => Outcome::Failure(format!("service unhealthy (responded with {status:?})")),
         Ok(Err(error)) => Outcome::Failure(error.to_string()),
         Err(_) => Outcome::Failure(format!("timeout: failed to connect service \"{host}:{port}\" within {limit:?}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use features::KubernetesVersion;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Probes a server that sends `response`, and then closes the connection or `hangs`.
+    async fn probe(response: String, hangs: bool) -> Outcome {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let action = serde_json::json!({"port": listener.local_addr().expect("an address").port()});
+        let action = serde_json::from_value(action).expect("an action");
+        let target = Target::new(&Container::default(), &action, "127.0.0.1").expect("a target");
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            assert!(stream.read(&mut [0; 1024]).await.expect("a request") > 0);
+            stream.write_all(response.as_bytes()).await.expect("a response");
+            hangs.then_some(stream)
+        };
+        let limit = Duration::from_secs(if hangs { 2 } else { 60 });
+        tokio::join!(http(&target, limit, Features::of(KubernetesVersion::NEWEST)), serve).0
+    }
+
+    #[tokio::test]
+    async fn half_a_response_gives_a_probe_no_result() {
+        let (cut, long) = (Outcome::Unknown("unexpected EOF".into()), "x".repeat(OUTPUT_LIMIT));
+        let stalled = Outcome::Unknown(http_get::BodyError::Timeout.to_string());
+        for (head, body, hangs, expected) in [
+            ("200 OK\r\nContent-Length: 100", "half", false, &cut),
+            ("500 No\r\nContent-Length: 100", "half", false, &cut),
+            ("200 OK\r\nTransfer-Encoding: chunked", "4\r\nhalf\r\n", false, &cut),
+            ("200 OK\r\nContent-Length: 100", "half", true, &stalled),
+            ("200 OK\r\nContent-Length: 4", "full", false, &Outcome::Success),
+            ("200 OK\r\nConnection: close", "full", false, &Outcome::Success),
+            ("200 OK\r\nContent-Length: 100000", &long, false, &Outcome::Success),
+        ] {
+            assert_eq!(&probe(format!("HTTP/1.1 {head}\r\n\r\n{body}"), hangs).await, expected, "{head}");
+        }
     }
 }

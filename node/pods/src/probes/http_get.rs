@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Version;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
+use tokio::time::{Instant, timeout_at};
 
 /// The maximum number of bytes that are read from a response body, the same as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
@@ -64,14 +66,21 @@ enum RequestError {
     Timeout,
 }
 
+/// The reason why a response's body did not arrive whole. The messages are Go's.
+#[derive(Debug, thiserror::Error)]
+pub enum BodyError {
+    #[error("unexpected EOF")]
+    Cut,
+    #[error("context deadline exceeded (Client.Timeout or context cancellation while reading body)")]
+    Timeout,
+}
+
 /// The parts of an HTTP response that probes and hooks read.
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
     /// The response body, truncated to [`BODY_LIMIT`] bytes.
-    pub body: String,
-    /// The `Location` of a redirect.
-    location: Option<String>,
+    pub body: Result<String, BodyError>,
 }
 
 /// The destination of an HTTP GET.
@@ -138,35 +147,35 @@ impl Target {
 
     /// Sends the request and follows redirects to the same host.
     pub(crate) async fn get(&self, user_agent: &str, timeout: Duration) -> Result<Response, GetError> {
-        let all = async {
-            let mut target = self.clone();
-            for _ in 0..MAX_GETS {
-                let response = target.exchange(user_agent).await?;
-                let next = response.location.as_deref().map(|l| target.redirected(l));
-                match next.transpose()? {
-                    Some(next) if next.host == self.host => target = next,
-                    _ => return Ok(response),
-                }
+        let deadline = Instant::now() + timeout;
+        let head = timeout_at(deadline, self.follow(user_agent)).await.unwrap_or(Err(RequestError::Timeout));
+        let (response, _driver) = head.map_err(|source| GetError { url: self.url(), source })?;
+        let status = response.status().as_u16();
+        let body = timeout_at(deadline, read_body(response)).await;
+        Ok(Response { status, body: body.unwrap_or(Err(BodyError::Timeout)) })
+    }
+
+    /// Returns the first response that is no redirect to the same host, before its body is read.
+    async fn follow(&self, user_agent: &str) -> Result<send::Head, RequestError> {
+        let mut target = self.clone();
+        for _ in 0..MAX_GETS {
+            let (response, driver) = target.exchange(user_agent).await?;
+            let is_redirect = matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
+            let location = response.headers().get("Location").filter(|l| is_redirect && !l.is_empty());
+            let next = location.map(|l| target.redirected(&String::from_utf8_lossy(l.as_bytes())));
+            match next.transpose()? {
+                Some(next) if next.host == self.host => target = next,
+                _ => return Ok((response, driver)),
             }
-            Err(RequestError::TooManyRedirects)
-        };
-        self.with_timeout(timeout, all).await
+        }
+        Err(RequestError::TooManyRedirects)
     }
 
-    async fn with_timeout(
-        &self,
-        timeout: Duration,
-        work: impl Future<Output = Result<Response, RequestError>>,
-    ) -> Result<Response, GetError> {
-        let result = tokio::time::timeout(timeout, work).await;
-        result.unwrap_or(Err(RequestError::Timeout)).map_err(|source| GetError { url: self.url(), source })
-    }
-
-    async fn exchange(&self, user_agent: &str) -> Result<Response, RequestError> {
+    async fn exchange(&self, user_agent: &str) -> Result<send::Head, RequestError> {
         let tcp = net_util::connect::tcp(&self.host, self.port)
             .await
             .map_err(|source| RequestError::Dial { authority: self.authority(), source })?;
-        let (response, _driver) = if self.https {
+        let head = if self.https {
             let mut config = node_core::tls::unverified_client_config();
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             let name = ServerName::try_from(self.host.clone())?;
@@ -179,15 +188,7 @@ impl Target {
         } else {
             send::http1(tcp, self.request(user_agent, Version::HTTP_11)?).await?
         };
-        let status = response.status().as_u16();
-        let location = response.headers().get("Location").map(|l| l.as_bytes());
-        let location = location
-            .filter(|l| matches!(status, 301 | 302 | 303 | 307 | 308) && !l.is_empty())
-            .map(|l| String::from_utf8_lossy(l).into_owned());
-        // A body that is longer than what is read, or never ends, is no failure.
-        let body = Limited::new(response.into_body(), BODY_LIMIT).collect().await;
-        let bytes = body.map(|b| b.to_bytes()).unwrap_or_default();
-        Ok(Response { status, body: String::from_utf8_lossy(&bytes).into_owned(), location })
+        Ok(head)
     }
 
     fn request(&self, user_agent: &str, version: Version) -> http::Result<send::Request> {
@@ -216,6 +217,23 @@ impl Target {
         }
         request.version(version).body(Empty::new())
     }
+}
+
+/// Reads a body up to its end or to [`BODY_LIMIT`].
+async fn read_body(response: http::Response<Incoming>) -> Result<String, BodyError> {
+    let has_declared_end = response.version() == Version::HTTP_2
+        || ["Content-Length", "Transfer-Encoding"].iter().any(|name| response.headers().contains_key(*name));
+    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    while bytes.len() < BODY_LIMIT {
+        match body.frame().await {
+            Some(Ok(frame)) => bytes.extend(frame.into_data().unwrap_or_default()),
+            Some(Err(_)) if has_declared_end => return Err(BodyError::Cut),
+            // Other bodies end with the connection. Unlike Go, rustls reports an error if the server closes that without an alert.
+            Some(Err(_)) | None => break,
+        }
+    }
+    bytes.truncate(BODY_LIMIT);
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the message for a failed connection to `authority`. It is worded like Go's dial errors, because users search for those messages.
@@ -264,6 +282,6 @@ mod tests {
         assert!(response.is_err_and(|error| error.is_plain_http()));
         let (response, ()) = tokio::join!(plain.get("p", limit), echo());
         let expected = "GET /a%20b HTTP/1.1\r\nHost: h\r\nConnection: close\r\nUser-Agent: p\r\n\r\n";
-        assert_eq!(response.expect("a response").body, expected);
+        assert_eq!(response.expect("a response").body.expect("a body"), expected);
     }
 }

@@ -17,7 +17,8 @@ const MAX_HEAD_BYTES: u32 = 256 << 10;
 pub(super) type Request = http::Request<Empty<Bytes>>;
 /// The result of sending an HTTP request: the response, and the task that drives the connection. The task must keep running for the body to
 /// arrive.
-type Sent = hyper::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)>;
+pub(super) type Head = (Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>);
+type Sent = hyper::Result<Head>;
 
 pub(super) async fn http1<S>(stream: S, request: Request) -> Sent
 where
