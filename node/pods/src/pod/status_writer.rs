@@ -24,6 +24,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a status update by this writer may take to appear in the watch of the pod. A differing status counts as another writer's only
 /// after this time.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
+/// How long the first status with the phase Running is held back if a client is about to attach. kubectl attaches to a pod that runs, and
+/// misses what it has already printed, but reads the log of one that has ended. A kubelet can need this long to notice a start.
+const ATTACH_DELAY: Duration = Duration::from_secs(1);
 
 /// Writes a pod's status without keeping its worker waiting.
 pub struct StatusWriter {
@@ -39,7 +42,10 @@ impl StatusWriter {
     pub fn start(api: Arc<dyn Api>, pod: &Pod, object: watch::Receiver<Option<Arc<Pod>>>) -> StatusWriter {
         let (latest, statuses) = watch::channel(None);
         let first = pod.status.clone().unwrap_or_default();
-        let task = Task { api, uid: None, written: PodStatus::default(), object, response_version: None };
+        let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        let awaits_attach = !runs(&first) && containers.any(|container| container.stdin_once == Some(true));
+        let task =
+            Task { api, uid: None, written: PodStatus::default(), object, response_version: None, awaits_attach };
         StatusWriter { latest, first, task: AbortOnDropHandle::new(tokio::spawn(task.run(statuses).in_current_span())) }
     }
 
@@ -85,6 +91,10 @@ fn terminations<'a>(before: &PodStatus, now: &'a PodStatus) -> Vec<(&'static str
     fresh.filter_map(|(kind, one)| Some((kind, end(one)?))).collect()
 }
 
+fn runs(status: &PodStatus) -> bool {
+    status.phase.as_deref() == Some("Running")
+}
+
 struct Task {
     api: Arc<dyn Api>,
     /// The uid of the object that is written to. A mirror pod that is created again has a different uid.
@@ -94,6 +104,8 @@ struct Task {
     object: watch::Receiver<Option<Arc<Pod>>>,
     /// The resourceVersion of the last watched Pod whose status this writer has taken as the API server's current one.
     response_version: Option<String>,
+    /// Whether [`ATTACH_DELAY`] is still to come.
+    awaits_attach: bool,
 }
 
 impl Task {
@@ -106,6 +118,12 @@ impl Task {
                 accepted = None;
             }
             let status = statuses.borrow_and_update().clone();
+            if self.awaits_attach && status.as_deref().is_some_and(runs) {
+                self.awaits_attach = false;
+                let has_ended = statuses.wait_for(|status| !status.as_deref().is_some_and(runs));
+                let _ = tokio::time::timeout(ATTACH_DELAY, has_ended).await;
+                continue;
+            }
             let news = status
                 .as_ref()
                 .filter(|_| status != accepted && self.uid.is_some())
@@ -297,7 +315,61 @@ fn replaced_addresses(before: Option<&Value>, now: &Value) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use dyn_async::dyn_async;
+    use futures::stream::BoxStream;
+    use k8s_openapi::api::core::v1::Node;
+    use kube::runtime::watcher;
+    use tokio::time::{Instant, sleep};
+
     use super::*;
+
+    /// An API that records when each phase is written.
+    #[derive(Default)]
+    struct Phases(parking_lot::Mutex<Vec<(Instant, PodStatus)>>);
+
+    #[dyn_async]
+    impl Api for Phases {
+        fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>> {
+            unreachable!("the writer only patches")
+        }
+
+        async fn get_node(&self) -> kube::Result<Node> {
+            unreachable!("the writer only patches")
+        }
+
+        async fn patch_status(&self, _pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>> {
+            self.0.lock().push((Instant::now(), status(patch)));
+            Ok(None)
+        }
+
+        async fn delete_pod(&self, _pod: &Pod) -> kube::Result<()> {
+            unreachable!("the writer only patches")
+        }
+    }
+
+    /// Returns the phases that are written for a pod that runs for `millis`, each with its time in milliseconds.
+    async fn written(stdin_once: bool, millis: u64) -> String {
+        let pod = json!({"metadata": {"uid": "u"}, "spec": {"containers": [{"name": "a", "stdinOnce": stdin_once}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let (api, object) = (Arc::new(Phases::default()), watch::Sender::new(Some(Arc::new(pod.clone()))));
+        let (writer, begun) = (StatusWriter::start(api.clone(), &pod, object.subscribe()), Instant::now());
+        for (phase, lasts) in [("Pending", 100), ("Running", millis), ("Succeeded", 0)] {
+            writer.write(Arc::new(status(json!({"phase": phase}))));
+            sleep(Duration::from_millis(lasts)).await;
+        }
+        writer.finish().await;
+        let show = |(at, status): (Instant, PodStatus)| {
+            format!("{} {}", status.phase.unwrap_or_default(), (at - begun).as_millis())
+        };
+        Vec::from_iter(api.0.lock().drain(..).map(show)).join(", ")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn running_is_held_back_only_for_a_pod_that_a_client_attaches_to() {
+        assert_eq!(written(false, 200).await, "Pending 0, Running 100, Succeeded 300");
+        assert_eq!(written(true, 200).await, "Pending 0, Succeeded 300");
+        assert_eq!(written(true, 5000).await, "Pending 0, Running 1100, Succeeded 5100");
+    }
 
     fn status(value: Value) -> PodStatus {
         serde_json::from_value(value).expect("a status")
