@@ -24,12 +24,15 @@ mod response;
 mod server;
 mod slots;
 mod socket;
+mod stream;
 mod supervisor;
+mod tls;
 mod wire;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+pub use config_map::CustomDns;
 pub use daemon::serve_cluster_dns;
 use hickory_proto::rr::Name;
 pub use metrics::cluster_dns_metrics;
@@ -100,6 +103,7 @@ pub async fn serve_here(
     for change in snapshot.changes_since(&Default::default()) {
         server.update(feed::Update::Change(change));
     }
+    server.update(feed::Update::Custom(custom::Files::new()));
     server.update(feed::Update::Serve { known: true });
     let sockets = socket::Sockets::bind(SocketAddr::new(address, PORT))?;
     let served = std::sync::Arc::new(server).serve(sockets, &stop).await;

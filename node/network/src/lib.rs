@@ -43,8 +43,8 @@ pub use agent::NodeAgent;
 pub use announce::{AnnounceError, POOL_STANDBY_COMMAND, VirtualIp, pool_standby};
 pub use config::{Backend, Config, InvalidNodePortAddresses, NodePortAddresses};
 pub use dns::{
-    COMMAND as CLUSTER_DNS_COMMAND, DnsError, cluster_dns_metrics, halt as stop_cluster_dns, host_resolv_conf,
-    serve_cluster_dns,
+    COMMAND as CLUSTER_DNS_COMMAND, CustomDns, DnsError, cluster_dns_metrics, halt as stop_cluster_dns,
+    host_resolv_conf, serve_cluster_dns,
 };
 pub use error::NetworkError;
 pub use family::IpFamily;

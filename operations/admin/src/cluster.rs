@@ -92,7 +92,7 @@ impl ClusterAccess {
 }
 
 /// Returns the cluster's settings, or `None` if the caller may not read them.
-pub(crate) async fn settings(client: &Client) -> Option<ClusterSettings> {
+pub async fn settings(client: &Client) -> Option<ClusterSettings> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let data = maps.get("xebec-config").await.ok().and_then(|map| map.data);
     ClusterSettings::try_from(data?).ok()

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api_machinery::ObjectExt;
+use node_network::CustomDns;
 use serde_json::Value;
 
 const SOCKET: &str =
@@ -15,6 +16,7 @@ const OTHER_PATH: &str = "Xebec neither reads nor updates k3s' files. Replace th
 const PLAN: &str = "Delete the Plans that upgrade k3s before you move, and use `xebec upgrade`. Their Jobs would fail, and can leave nodes cordoned";
 const LONGHORN: &str =
     "Set csi.kubeletRootDir=/var/lib/kubelet in Longhorn's chart before you move, or it cannot deploy its CSI driver";
+const DNS: &str = "Keep CoreDNS, or remove each acl and each forward over TLS that docs/dns.md does not describe. Xebec's DNS answers their names with SERVFAIL";
 
 /// The files and directories of k3s.
 const ROOTS: [&str; 4] = ["/run/k3s", "/var/lib/rancher/k3s", "/etc/rancher/k3s", "/usr/local/bin/k3s"];
@@ -45,6 +47,9 @@ pub(crate) fn changes(resource: &str, object: &Value) -> BTreeSet<&'static str> 
         | ("configmaps", "k3s-etcd-snapshots") => {}
         ("configmaps", _) => find_paths(&object["data"], &mut changes),
         _ => find_paths(&object["spec"], &mut changes),
+    }
+    if resource == "configmaps" && !CustomDns::of(object).rejections.is_empty() {
+        changes.insert(DNS);
     }
     if resource == "plans.upgrade.cattle.io" && object.text(&["spec", "upgrade", "image"]).contains("k3s-upgrade") {
         changes.insert(PLAN);
@@ -96,6 +101,7 @@ mod tests {
         let plan = |image: &str| json!({"spec": {"upgrade": {"image": image}}});
         let longhorn = |container: Value| json!({"metadata": {"name": "longhorn-driver-deployer"}, "spec": {"template": {"spec": {"containers": [container]}}}});
         let variable = |value: &str| json!({"env": [{"name": "KUBELET_ROOT_DIR", "value": value}]});
+        let dns = |name: &str, text: &str| json!({"metadata": {"namespace": "kube-system", "name": name}, "data": {"a.server": text}});
         let script = "cp /var/lib/rancher/k3s/storage/a /var/lib/rancher/k3s/server/manifests";
         for (resource, object, expected) in [
             ("pods", pod("Node", "/var/run/k3s/containerd/containerd.sock"), Some(SOCKET)),
@@ -106,6 +112,9 @@ mod tests {
             ("pods", pod("Node", "/etc/rancher/"), Some(OTHER_PATH)),
             ("pods", pod("Node", "/var/lib/rancher/longhorn"), None),
             ("configmaps", json!({"data": {"script": script}}), Some(OTHER_PATH)),
+            ("configmaps", dns("coredns-custom", "corp { acl { block } }"), Some(DNS)),
+            ("configmaps", dns("coredns-custom", "corp { forward . tls://192.0.2.1 }"), None),
+            ("configmaps", dns("other", "corp { acl { block } }"), None),
             ("addons.k3s.cattle.io", json!({"spec": {"source": "/var/lib/rancher/k3s/server/manifests/a"}}), None),
             ("plans.upgrade.cattle.io", plan("rancher/k3s-upgrade"), Some(PLAN)),
             ("plans.upgrade.cattle.io", plan("ubuntu"), None),

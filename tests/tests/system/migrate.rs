@@ -125,6 +125,10 @@ items:
   kind: ConfigMap
   metadata: {name: coredns}
   data: {Corefile: ".:53 {\n  errors\n  forward . 192.0.2.53\n}\n", NodeHosts: "192.0.2.7 pi\n"}
+- apiVersion: v1
+  kind: ConfigMap
+  metadata: {name: coredns-custom}
+  data: {corp.server: "corp.example {\n  acl {\n    block\n  }\n}\n"}
 - apiVersion: apps/v1
   kind: DaemonSet
   metadata: {name: svclb-web, labels: {svccontroller.k3s.cattle.io/svcname: web}}
@@ -165,7 +169,9 @@ fn claims_of_the_local_path_class_work_and_the_old_k3s_addons_can_be_retired() -
     contains(&retire(&["--apply"])?.stderr, "are not Ready: old")?;
     kubectl.run("delete node old")?;
     contains(&retire(&["--apply"])?.stderr, "all settings of coredns")?;
-    contains(&retire(&["--skip-unsupported"])?.ok()?, "`forward . 192.0.2.53`")?;
+    let plan = retire(&["--skip-unsupported"])?.ok()?;
+    contains(&plan, "`forward . 192.0.2.53`")?;
+    contains(&plan, "corp.server, line 2: acl is not supported")?;
     let workloads = || kubectl.run("get deployments,daemonsets -n kube-system -o name");
     ensure!(workloads()?.lines().count() == 4);
 

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
 use node_io::retrying_watch;
+use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -27,19 +28,56 @@ const MAX_MESSAGE: usize = 1000;
 /// The delay before a failed write to the disk, or a failed write of an Event, is retried.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
-/// Watches the ConfigMap `coredns-custom` forever and publishes its data to `files`, which starts with the content of `saved`. `own` are
-/// the addresses of the cluster DNS.
-pub(super) async fn follow(client: Client, own: &[IpAddr], saved: &Checkpoint, files: &watch::Sender<Files>) {
+/// What the cluster DNS makes of the directives of `coredns-custom` that protect names. Upgrades and imports check it in advance.
+#[derive(Debug, Default)]
+pub struct CustomDns {
+    /// The problems because of which names get SERVFAIL, each with its key and line.
+    pub rejections: Vec<String>,
+    /// Whether any names are forwarded over TLS.
+    pub uses_tls: bool,
+}
+
+impl CustomDns {
+    /// The path of the ConfigMap in the API.
+    pub const PATH: &str = "/api/v1/namespaces/kube-system/configmaps/coredns-custom";
+
+    /// Reads a ConfigMap in JSON. Any other ConfigMap than `kube-system/coredns-custom`, and null, protect nothing.
+    pub fn of(config_map: &serde_json::Value) -> CustomDns {
+        let metadata = &config_map["metadata"];
+        if metadata["namespace"] != NAMESPACE || metadata["name"] != NAME {
+            return CustomDns::default();
+        }
+        CustomDns::of_files(&files_of(&ConfigMap::deserialize(config_map).unwrap_or_default()))
+    }
+
+    pub(super) fn of_files(files: &Files) -> CustomDns {
+        let (custom, problems) = Custom::read(files, &[]);
+        let rejections = problems.iter().filter(|problem| problem.fails_names()).map(ToString::to_string);
+        CustomDns { rejections: rejections.collect(), uses_tls: custom.uses_tls }
+    }
+}
+
+/// Returns all keys, as a mount would show them. kubectl puts a file into `binaryData` if even one comment is not in UTF-8.
+fn files_of(config_map: &ConfigMap) -> Files {
+    let binary = config_map.binary_data.iter().flatten();
+    let binary = binary.map(|(key, bytes)| (key.clone(), String::from_utf8_lossy(&bytes.0).into_owned()));
+    config_map.data.clone().into_iter().flatten().chain(binary).collect()
+}
+
+/// Watches the ConfigMap `coredns-custom` forever and publishes its data to `files`, which starts with the content of `saved`, if there is
+/// any. `own` are the addresses of the cluster DNS.
+pub(super) async fn follow(client: Client, own: &[IpAddr], saved: &Checkpoint, files: &watch::Sender<Option<Files>>) {
     let object = watch::Sender::new(None);
     tokio::join!(
         keep_saved(files.subscribe(), saved),
         report(Api::namespaced(client.clone(), NAMESPACE), object.subscribe(), own),
         watch_config_map(Api::namespaced(client, NAMESPACE), |found| {
-            let data = found.as_ref().and_then(|found| found.data.clone());
-            let data = data.unwrap_or_default();
-            if *files.borrow() != data {
-                tracing::info!(keys = data.len(), "applying the ConfigMap {NAME}");
-                files.send_replace(data);
+            let data = found.as_ref().map(files_of).unwrap_or_default();
+            if files.borrow().as_ref() != Some(&data) {
+                if found.is_some() {
+                    tracing::info!(keys = data.len(), "applying the ConfigMap {NAME}");
+                }
+                files.send_replace(Some(data));
             }
             if *object.borrow() != found {
                 object.send_replace(found);
@@ -63,7 +101,7 @@ async fn watch_config_map(api: Api<ConfigMap>, seen: impl Fn(Option<ConfigMap>))
     }
 }
 
-async fn keep_saved(mut files: watch::Receiver<Files>, saved: &Checkpoint) {
+async fn keep_saved(mut files: watch::Receiver<Option<Files>>, saved: &Checkpoint) {
     while files.changed().await.is_ok() {
         let (now, saved) = (files.borrow_and_update().clone(), saved.clone());
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || saved.save(&now)).await {
@@ -94,10 +132,8 @@ async fn report(api: Api<Event>, mut object: watch::Receiver<Option<ConfigMap>>,
 }
 
 fn events(config_map: &ConfigMap, own: &[IpAddr]) -> Vec<Event> {
-    let (_, problems) = Custom::read(&config_map.data.clone().unwrap_or_default(), own);
+    let (_, problems) = Custom::read(&files_of(config_map), own);
     let mut messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    let binary = config_map.binary_data.iter().flat_map(|data| data.keys());
-    messages.extend(binary.map(|key| format!("{key} is ignored: move it from binaryData to data")));
     if messages.len() > MAX_EVENTS {
         let more = messages.split_off(MAX_EVENTS - 1).len();
         messages.push(format!("{more} more problems are not shown"));

@@ -1,13 +1,14 @@
 //! Parses and evaluates the ConfigMap `coredns-custom` as k3s defines it: keys named `*.server` hold server blocks, and keys named
 //! `*.override` hold more directives for the main block.
 //!
-//! Invalid parts are skipped and reported, and the rest takes effect. This module does no I/O, and must not depend on the API or on
-//! sockets.
+//! Invalid parts are skipped and reported, and the rest takes effect. If such a part protects names, those get SERVFAIL. This module does
+//! no I/O, and must not depend on the API or on sockets.
 
 mod file;
 mod forward;
 mod hosts;
 mod kubernetes;
+mod protection;
 mod rewrite;
 mod syntax;
 mod template;
@@ -44,8 +45,36 @@ pub(super) struct Problem {
     error: ConfigError,
 }
 
+impl Problem {
+    /// Returns whether names get SERVFAIL because of this problem.
+    pub(super) fn fails_names(&self) -> bool {
+        matches!(self.error, ConfigError::Rejected(_))
+    }
+}
+
+/// The reason why a directive that protects names cannot take effect.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("acl is not supported")]
+    Acl,
+    #[error("an acl or a forward over TLS is in a part that is ignored")]
+    Skipped,
+    #[error("expected `forward ZONE tls://IP…`, with valid zones")]
+    Usage,
+    #[error("each resolver of a forward over TLS must be tls://IP or tls://IP:PORT, but one is {0:?}")]
+    Resolver(String),
+    #[error("{0:?} is not a valid option of a forward over TLS")]
+    Option(String),
+    #[error("client certificates are not supported")]
+    ClientCertificate,
+    #[error("{0:?} must be a key of the ConfigMap that holds CAs in PEM, named as {MOUNT}KEY")]
+    Bundle(String),
+}
+
 #[derive(Debug, thiserror::Error)]
 enum ConfigError {
+    #[error("{0}, so the names that it may cover get SERVFAIL")]
+    Rejected(#[from] Rejection),
     #[error("{0}. The whole key is ignored")]
     Syntax(SyntaxError),
     #[error("the key is ignored: its name must end in .server or .override, or a directive must name it as a file")]
@@ -72,7 +101,7 @@ enum ConfigError {
     ZoneFile(String, file::RecordError),
     #[error("the hosts entry {0:?} is ignored: expected an IP address and names")]
     HostsEntry(String),
-    #[error("forward is ignored: {0:?} is not IP, IP:PORT or /etc/resolv.conf (TLS is not supported)")]
+    #[error("forward is ignored: {0:?} is not IP, IP:PORT, tls://IP or /etc/resolv.conf")]
     Resolver(String),
     #[error("forward is ignored: {0} is the cluster DNS itself")]
     Loop(IpAddr),
@@ -94,6 +123,7 @@ struct Context<'a> {
     zones: Vec<Name>,
     is_main: bool,
     used: Vec<&'a str>,
+    uses_tls: bool,
     problems: Vec<Problem>,
 }
 
@@ -101,6 +131,13 @@ impl<'a> Context<'a> {
     fn report(&mut self, line: usize, error: ConfigError) {
         let key = self.key.to_owned();
         self.problems.push(Problem { key, line, error });
+    }
+
+    /// Reports a rejection, unless its server block serves no zone.
+    fn reject(&mut self, line: usize, rejection: Rejection) {
+        if !self.zones.is_empty() {
+            self.report(line, rejection.into());
+        }
     }
 
     fn unsupported(&mut self, option: &Directive) {
@@ -121,13 +158,6 @@ impl<'a> Context<'a> {
             [] => Ok(self.zones.clone()),
             _ => zones(words),
         }
-    }
-
-    fn parse(&mut self, text: &str) -> Vec<Directive> {
-        syntax::parse(text).unwrap_or_else(|(line, error)| {
-            self.report(line, ConfigError::Syntax(error));
-            Vec::new()
-        })
     }
 }
 
@@ -152,6 +182,16 @@ fn zones(words: &[&str]) -> Result<Vec<Name>, ConfigError> {
         zones.extend(parts.map(|part| Name::from(part.addr()).trim_to(usize::from(labels) + 2)));
     }
     Ok(zones)
+}
+
+/// Parses a word before a server block into zones.
+fn served_zones(word: &str) -> Result<Vec<Name>, ConfigError> {
+    let plain = word.strip_prefix("dns://").unwrap_or(word);
+    let plain = plain.strip_suffix(":53").unwrap_or(plain);
+    if plain.contains(':') && plain.parse::<IpNet>().is_err() {
+        return Err(ConfigError::Listener(word.to_owned()));
+    }
+    zones(&[plain])
 }
 
 /// Parses the arguments of a `fallthrough` directive into zones.
@@ -181,6 +221,8 @@ fn is_always_done(directive: &str, arguments: &[&str]) -> bool {
 /// whatever their order in the text.
 #[derive(Debug, Default)]
 pub(super) struct Block {
+    /// The zones whose names get SERVFAIL, because a directive that protects them cannot take effect.
+    closed: Vec<Name>,
     rewrites: Vec<Rewrite>,
     templates: Vec<Template>,
     hosts: Vec<Hosts>,
@@ -212,9 +254,25 @@ impl Block {
                 }
                 directive.block.iter().for_each(|o| context.unsupported(o));
             }
-            other => return Err(ConfigError::Directive(other.to_owned())),
+            "acl" => {
+                let named = zones(&directive.arguments()).ok().filter(|named| !named.is_empty());
+                self.closed.extend(named.unwrap_or_else(|| vec![Name::root()]));
+                context.reject(directive.line, Rejection::Acl);
+            }
+            other => {
+                if protection::is_asked_by(directive, context.files) {
+                    self.closed.push(Name::root());
+                    context.reject(directive.line, Rejection::Skipped);
+                }
+                return Err(ConfigError::Directive(other.to_owned()));
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether a name is closed as it was `asked` for or as it was `rewritten`. CoreDNS's versions differ in which an `acl` sees.
+    fn is_closed(&self, asked: &Name, rewritten: &Name) -> bool {
+        within(&self.closed, asked) || within(&self.closed, rewritten)
     }
 
     fn rewrite(&self, name: &Name) -> Name {
@@ -258,31 +316,50 @@ pub(super) struct Custom {
     blocks: Vec<Block>,
     /// The configured DNS zones, each with the index of the server block that handles it.
     zones: BTreeMap<Name, usize>,
+    /// The zones of skipped server blocks that protect names. No other block may answer in their place.
+    skipped: Vec<Name>,
+    /// Whether any names are forwarded over TLS.
+    pub(super) uses_tls: bool,
 }
 
 impl Default for Custom {
     fn default() -> Custom {
         let main = Block { kubernetes: vec![Kubernetes::default()], ..Block::default() };
-        Custom { main, blocks: Vec::new(), zones: BTreeMap::new() }
+        Custom { main, blocks: Vec::new(), zones: BTreeMap::new(), skipped: Vec::new(), uses_tls: false }
     }
 }
 
 impl Custom {
+    /// Returns the configuration of a node that has never seen whether the ConfigMap exists. It serves only the cluster's own names.
+    pub(super) fn unknown() -> Custom {
+        let mut custom = Custom::default();
+        custom.main.closed.push(Name::root());
+        custom
+    }
+
     /// Parses the ConfigMap's data into server blocks, and returns them with the problems found. `own` are the addresses of the cluster
     /// DNS.
     pub(super) fn read(files: &Files, own: &[IpAddr]) -> (Custom, Vec<Problem>) {
         let mut custom = Custom::default();
-        let mut context =
-            Context { files, own, key: "", zones: Vec::new(), is_main: false, used: Vec::new(), problems: Vec::new() };
+        let mut context = Context {
+            files,
+            own,
+            key: "",
+            zones: Vec::new(),
+            is_main: false,
+            used: Vec::new(),
+            uses_tls: false,
+            problems: Vec::new(),
+        };
         for (key, text) in files {
             context.key = key;
             context.is_main = key.ends_with(".override");
             if context.is_main {
                 context.zones = vec![Name::root()];
-                let directives = context.parse(text);
+                let directives = custom.parse(text, &mut context);
                 custom.main.read(&directives, &mut context);
             } else if key.ends_with(".server") {
-                for block in context.parse(text) {
+                for block in custom.parse(text, &mut context) {
                     custom.add(&block, &mut context);
                 }
             } else {
@@ -296,26 +373,53 @@ impl Custom {
                 context.report(1, ConfigError::UnusedKey);
             }
         }
+        custom.uses_tls = context.uses_tls;
         (custom, context.problems)
     }
 
+    fn parse(&mut self, text: &str, context: &mut Context<'_>) -> Vec<Directive> {
+        syntax::parse(text).unwrap_or_else(|(line, error)| {
+            context.report(line, ConfigError::Syntax(error));
+            if protection::is_mentioned_in(text) {
+                // Which zones the key has can only be guessed, from the words before its braces.
+                let heads = text.lines().filter_map(|line| Some(line.split_once('{')?.0));
+                let words = heads.flat_map(str::split_whitespace).filter(|_| !context.is_main);
+                let guessed = words.filter_map(|word| served_zones(word.trim_end_matches(',')).ok());
+                self.skipped.extend(guessed.flatten());
+                self.close(Name::root(), line, context);
+            }
+            Vec::new()
+        })
+    }
+
+    /// Closes a zone for which a skipped part of the ConfigMap asks for protection. The root stands for the names of the main block.
+    fn close(&mut self, zone: Name, line: usize, context: &mut Context<'_>) {
+        if zone.is_root() {
+            self.main.closed.push(zone);
+        } else {
+            self.skipped.push(zone);
+        }
+        context.report(line, Rejection::Skipped.into());
+    }
+
     fn add(&mut self, server: &Directive, context: &mut Context<'_>) {
-        if server.block.is_empty() {
+        let is_misplaced_protection = protection::is_asked_by(server, context.files);
+        if is_misplaced_protection {
+            self.close(Name::root(), server.line, context);
+        }
+        if server.block.is_empty() || is_misplaced_protection {
             return context.report(server.line, ConfigError::NoBlock(server.name.clone()));
         }
         context.zones.clear();
         let words = server.words().map(|word| word.trim_end_matches(','));
         for word in words.filter(|word| !word.is_empty()) {
-            let plain = word.strip_prefix("dns://").unwrap_or(word);
-            let plain = plain.strip_suffix(":53").unwrap_or(plain);
-            let named = if plain.contains(':') && plain.parse::<IpNet>().is_err() {
-                Err(ConfigError::Listener(word.to_owned()))
-            } else {
-                zones(&[plain])
-            };
-            let named = named.map_err(|error| context.report(server.line, error));
+            let named = served_zones(word).map_err(|error| context.report(server.line, error));
             for zone in named.unwrap_or_default() {
                 if zone.is_root() || self.zones.contains_key(&zone) {
+                    let protects = server.block.iter().any(|one| protection::is_asked_by(one, context.files));
+                    if protects && !context.zones.contains(&zone) {
+                        self.close(zone.clone(), server.line, context);
+                    }
                     context.report(server.line, ConfigError::DuplicateZone(zone));
                 } else {
                     self.zones.insert(zone.clone(), self.blocks.len());
@@ -350,8 +454,13 @@ impl Custom {
         cluster: ClusterLookup<'_>,
     ) -> (Name, Outcome) {
         let mut name = name.clone();
-        if let Some((_, block)) = self.block_of(&name, domain) {
-            name = block.rewrite(&name);
+        if let Some((zone, block)) = self.block_of(&name, domain) {
+            let rewritten = block.rewrite(&name);
+            let is_skipped = self.skipped.iter().any(|skipped| zone.zone_of(skipped) && skipped.zone_of(&name));
+            if is_skipped || block.is_closed(&name, &rewritten) {
+                return (name, Outcome::empty(ResponseCode::ServFail));
+            }
+            name = rewritten;
             if let Some(outcome) = block.answer(&name, kind, domain, cluster) {
                 return (name, outcome);
             }
@@ -362,7 +471,12 @@ impl Custom {
                 None => return (name, Outcome::empty(ResponseCode::ServFail)),
             }
         }
-        let name = self.main.rewrite(&name);
+        let rewritten = self.main.rewrite(&name);
+        let is_of_cluster = || self.main.kubernetes.iter().any(|one| one.answer(&name, domain, cluster).is_some());
+        if self.main.is_closed(&name, &rewritten) && !is_of_cluster() {
+            return (name, Outcome::empty(ResponseCode::ServFail));
+        }
+        let name = rewritten;
         let outcome = self.main.answer(&name, kind, domain, cluster);
         let outcome = outcome.or_else(|| self.main.forward(&name)?.outcome());
         (name, outcome.unwrap_or(Outcome::Forward(None)))

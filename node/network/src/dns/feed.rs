@@ -39,7 +39,7 @@ pub(super) struct Settings {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Update {
     Change(Change),
-    /// The data of the ConfigMap `coredns-custom`.
+    /// The data of the ConfigMap `coredns-custom`. Until it arrives, names outside the cluster get SERVFAIL, since it may protect them.
     Custom(Files),
     Nodes(NodeAddresses),
     /// Tells the DNS process that the agent has sent all state, and that it should start serving. While `known` is false, the Services are

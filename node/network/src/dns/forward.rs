@@ -2,7 +2,6 @@
 //!
 //! It must not know the cluster's own names.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -38,20 +37,14 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(addresses: &[SocketAddr], with_host: bool, options: Options) -> Forwarder {
-        Forwarder {
-            resolvers: addresses.iter().copied().map(Resolver::new).collect(),
-            with_host,
-            options,
-            turn: AtomicUsize::new(0),
-            answers: Cache::default(),
-        }
+    pub(super) fn new(resolvers: Vec<Arc<Resolver>>, with_host: bool, options: Options) -> Forwarder {
+        Forwarder { resolvers, with_host, options, turn: AtomicUsize::new(0), answers: Cache::default() }
     }
 
     /// Creates a forwarder that uses the host's resolvers, in the order of its `resolv.conf`.
     pub(super) fn host() -> Forwarder {
         let options = Options { sequential: true, force_tcp: false };
-        Forwarder::new(&[], true, options)
+        Forwarder::new(Vec::new(), true, options)
     }
 
     /// Returns the upstream DNS resolvers to try for one query, in order. If all are down, it returns one of them, which may have

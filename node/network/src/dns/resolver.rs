@@ -12,17 +12,20 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 use super::loops::LoopDetector;
 use super::metrics::{Metric, code_label};
 use super::response::Transport;
+use super::stream;
+use super::tls::{TlsClient, Trust};
 use super::wire::is_response_to;
 
 /// How long an upstream DNS resolver may take to answer a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that is added to each timeout of a resolver with TLS, whose connection may first need a handshake.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
 /// The timeout of one health check of an upstream DNS resolver. `CHECK_INTERVAL` is the pause between two such checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,6 +47,8 @@ pub(super) fn looping() -> Vec<String> {
 #[derive(Debug)]
 pub(super) struct Resolver {
     pub(super) address: SocketAddr,
+    /// If this is set, it carries every message to the resolver, including health checks and probes.
+    tls: Option<TlsClient>,
     fails: AtomicU32,
     checking: AtomicBool,
     pub(super) loops: LoopDetector,
@@ -52,8 +57,14 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub(super) fn new(address: SocketAddr) -> Arc<Resolver> {
+        Resolver::with_tls(address, None)
+    }
+
+    /// Creates a resolver that is asked only over TLS if `trust` is set.
+    pub(super) fn with_tls(address: SocketAddr, trust: Option<Trust>) -> Arc<Resolver> {
         Arc::new(Resolver {
             address,
+            tls: trust.map(|trust| TlsClient::new(address, trust)),
             fails: AtomicU32::new(0),
             checking: AtomicBool::new(false),
             loops: LoopDetector::default(),
@@ -99,6 +110,10 @@ impl Resolver {
     }
 
     async fn exchange(&self, query: &[u8], transport: Transport, limit: Duration) -> std::io::Result<Vec<u8>> {
+        if let Some(tls) = &self.tls {
+            // Boxed, so that queries without TLS do not need the memory of a handshake.
+            return timeout(limit + HANDSHAKE_TIME, Box::pin(tls.ask(query))).await?;
+        }
         match transport {
             Transport::Udp => timeout(limit, ask_udp(self.address, query)).await?,
             Transport::Tcp => timeout(limit, ask_tcp(self.address, query)).await?,
@@ -113,16 +128,19 @@ async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(Name::root(), RecordType::NS));
         let query = query.to_vec().unwrap_or_default();
-        let answers = async |transport| resolver.exchange(&query, transport, CHECK_TIMEOUT).await.is_ok();
+        let mut checked = resolver.exchange(&query, transport, CHECK_TIMEOUT).await;
         // One that only refuses TCP must go on serving the many queries over UDP.
-        if answers(transport).await || (transport == Transport::Tcp && answers(Transport::Udp).await) {
+        if checked.is_err() && transport == Transport::Tcp && resolver.tls.is_none() {
+            checked = resolver.exchange(&query, Transport::Udp, CHECK_TIMEOUT).await;
+        }
+        let Err(error) = checked else {
             resolver.fails.store(0, Relaxed);
             resolver.checking.store(false, Relaxed);
             return;
-        }
+        };
         Metric::HealthCheckFailures.count(&["forward", &resolver.address.to_string()]);
         if resolver.fails.fetch_add(1, Relaxed) == MAX_FAILS - 1 {
-            tracing::warn!(resolver = %resolver.address, "upstream resolver does not respond; skipping it until it does");
+            tracing::warn!(resolver = %resolver.address, %error, "upstream resolver does not respond; skipping it until it does");
         }
         drop(resolver);
         sleep(CHECK_INTERVAL).await;
@@ -177,29 +195,5 @@ async fn ask_udp(resolver: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>>
 }
 
 async fn ask_tcp(resolver: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(resolver).await?;
-    write_message(&mut stream, query).await?;
-    let response = read_message(&mut stream).await?;
-    if is_response_to(&response, query) {
-        Ok(response)
-    } else {
-        Err(std::io::Error::other("the response does not match the query"))
-    }
-}
-
-/// Sends a message with its length before it, as TCP needs it.
-pub(super) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(std::io::Error::other)?;
-    let mut bytes = Vec::with_capacity(message.len() + 2);
-    bytes.extend(length.to_be_bytes());
-    bytes.extend(message);
-    stream.write_all(&bytes).await
-}
-
-/// Reads one DNS message from a TCP stream, where it is preceded by its two-byte length.
-pub(super) async fn read_message(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
-    let length = stream.read_u16().await?;
-    let mut message = vec![0; usize::from(length)];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
+    stream::ask(&mut TcpStream::connect(resolver).await?, query).await
 }

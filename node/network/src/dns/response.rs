@@ -138,10 +138,14 @@ pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
     if request.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
         return reply(failure(request, ResponseCode::BADVERS));
     }
-    if !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) {
-        return Decision::Forward { to: None, chase: None };
-    }
     let (name, kind) = (query.name().clone(), query.query_type());
+    if !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) {
+        // This server has no records of other classes, but their names must go to the same resolvers.
+        return match cluster.custom.find(&name, kind, cluster.zone, &|_| None) {
+            (asked, Outcome::Forward(to)) if asked == name => Decision::Forward { to, chase: None },
+            _ => reply(failure(request, ResponseCode::ServFail)),
+        };
+    }
     if is_probe(request, cluster.zone) {
         resolve(request, name, kind, cluster, &Custom::default())
     } else {

@@ -20,10 +20,10 @@ use super::forward::Forwarder;
 use super::metrics::{Metric, SERVER, code_label, type_label};
 use super::node_names::NodeNames;
 use super::resolv_conf::ResolvConf;
-use super::resolver::{read_message, write_message};
 use super::response::{Chase, Cluster, Decision, MAX_UDP_BYTES, Transport, decide, encode, failure, fit, is_probe};
 use super::slots::Slots;
 use super::socket::Sockets;
+use super::stream::{read_message, write_message};
 use super::{DnsError, wire, zone};
 use crate::services::ServiceState;
 
@@ -164,7 +164,7 @@ impl Server {
             address,
             resolv_conf: ResolvConf::new(settings.resolv_conf, settings.addresses.clone()),
             own: settings.addresses,
-            custom: RwLock::default(),
+            custom: RwLock::new(Custom::unknown()),
             nodes: RwLock::default(),
             host: Forwarder::host(),
             forwarded: Slots::new(MAX_FORWARDED),

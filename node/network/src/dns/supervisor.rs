@@ -23,7 +23,7 @@ use super::feed::{Feed, LOOPS, METRICS, READY, Settings, Update};
 use super::node_names::NodeAddresses;
 use super::probe::{ProbeError, probe};
 use super::socket::Sockets;
-use super::{DnsConfig, DnsError, PORT, config_map, host_resolv_conf, metrics, process, zone};
+use super::{CustomDns, DnsConfig, DnsError, PORT, config_map, host_resolv_conf, metrics, process, zone};
 use crate::checkpoint::Checkpoint;
 use crate::routes::Nodes;
 use crate::services::{ServiceCache, ServiceState, Snapshot};
@@ -61,6 +61,8 @@ pub(crate) struct Sources<'a> {
     pub(crate) check: Check,
     /// The check for forwarding loops, which leave the node Ready because the cluster's own names still resolve.
     pub(crate) loop_check: Check,
+    /// The check for names that get SERVFAIL because of `coredns-custom`. It leaves the node Ready too.
+    pub(crate) config_check: Check,
 }
 
 impl Sources<'_> {
@@ -96,7 +98,8 @@ pub(crate) struct Supervisor {
     config: DnsConfig,
     zone: Name,
     listeners: Vec<Listener>,
-    custom: watch::Sender<Files>,
+    /// The data of `coredns-custom`, or `None` while it is neither saved nor listed.
+    custom: watch::Sender<Option<Files>>,
     saved_custom: Checkpoint,
     /// The addresses at which the cluster DNS is currently failing.
     failing: Mutex<BTreeSet<SocketAddr>>,
@@ -146,7 +149,7 @@ impl Supervisor {
             config,
             zone,
             listeners,
-            custom: watch::Sender::new(saved_custom.load().unwrap_or_default()),
+            custom: watch::Sender::new(saved_custom.load()),
             saved_custom,
             failing: Mutex::default(),
         })
@@ -165,8 +168,27 @@ impl Supervisor {
         let each = self.listeners.iter().map(|one| self.keep_serving(one, sources));
         tokio::join!(
             config_map::follow(client, own, &self.saved_custom, &self.custom),
+            self.report_rejections(sources),
             futures::future::join_all(each),
         );
+    }
+
+    /// Fails a check while `coredns-custom` makes names get SERVFAIL, unless the user's own DNS pods get the queries.
+    async fn report_rejections(&self, sources: &Sources<'_>) {
+        const FIX: &str = "correct or remove that part of the ConfigMap kube-system/coredns-custom, or run CoreDNS";
+        let (mut custom, mut rejections) = (self.custom.subscribe(), Vec::new());
+        custom.mark_changed();
+        loop {
+            tokio::select! {
+                Ok(()) = custom.changed() => {
+                    rejections = custom.borrow_and_update().as_ref().map(CustomDns::of_files).unwrap_or_default().rejections;
+                }
+                () = sleep(PROBE_PERIOD), if !rejections.is_empty() => {}
+            }
+            let is_serving = || !self.config.addresses.iter().all(|address| sources.is_replaced(*address));
+            let first = rejections.first().filter(|_| is_serving());
+            sources.config_check.fail_each(first.map(|rejection| (format!("coredns-custom: {rejection}"), FIX)));
+        }
     }
 
     async fn keep_serving(&self, listener: &Listener, sources: &Sources<'_>) {
@@ -280,8 +302,11 @@ impl Supervisor {
             resolv_conf: std::path::absolute(self.config.resolv_conf.clone().unwrap_or_else(host_resolv_conf))?,
         };
         feed.send_line(&settings).await?;
-        let files = custom.borrow_and_update().clone();
-        feed.send_line(&Update::Custom(files)).await?;
+        // Version 0.6 saved no file while there was no ConfigMap. Saved Services show that the node would have seen one.
+        let files = custom.borrow_and_update().clone().or_else(|| (sources.saved)().map(|_| Files::new()));
+        if let Some(files) = files {
+            feed.send_line(&Update::Custom(files)).await?;
+        }
         let mut nodes = sources.nodes.clone();
         feed.send_line(&Update::Nodes(sources.node_addresses())).await?;
         feed.send(sources.snapshot()).await?;
@@ -292,7 +317,7 @@ impl Supervisor {
                     sleep(FEED_INTERVAL).await;
                 }
                 Ok(()) = custom.changed() => {
-                    let files = custom.borrow_and_update().clone();
+                    let files = custom.borrow_and_update().clone().unwrap_or_default();
                     feed.send_line(&Update::Custom(files)).await?;
                 }
                 Ok(()) = progress.changed() => if services.synced() {

@@ -43,6 +43,7 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
         saved_nodes: &shared.saved_nodes,
         check: shared.check("dns", FIX),
         loop_check: shared.check("forwarding-loop", ""),
+        config_check: shared.check("dns-config", ""),
     };
     let (config, sources) = (&config, &sources);
     let serve = |leave_port| async move {

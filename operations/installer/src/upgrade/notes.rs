@@ -1,6 +1,7 @@
 //! The notes of docs/upgrade-notes.md that objects or machines can decide. Each note lists what it affects.
 
 mod load_balancers;
+mod dns;
 mod objects;
 
 use std::time::SystemTime;
@@ -164,6 +165,18 @@ static NOTES: &[Note] = &[
         stops: true,
         text: "k3s' labels enablelb and lbpool choose the nodes of a load balancer, so correct or remove them for",
         affects: Affects::Found(|client| Box::pin(load_balancers::that_lose_nodes(client))),
+    },
+    Note {
+        since: V0_7,
+        stops: true,
+        text: "the cluster DNS fails the names whose acl or encryption it cannot apply, so run CoreDNS or change",
+        affects: Affects::Found(|client| Box::pin(dns::rejections(client))),
+    },
+    Note {
+        since: V0_7,
+        stops: false,
+        text: "`forward tls://` takes effect, so check that every node reaches (by default on port 853) and trusts the resolvers of",
+        affects: Affects::Found(|client| Box::pin(dns::forwards_over_tls(client))),
     },
 ];
 

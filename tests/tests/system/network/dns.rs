@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Machine, Network, Process, contains, eventually, ready_nodes, run};
+use serde_json::json;
+use tests::{Machine, Network, Process, binary, contains, eventually, ready_nodes, run};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -35,6 +36,22 @@ while True:
     question = query[12:query.index(0, 12) + 5]
     record = bytes.fromhex('c00c 0001 0001 00000001 0004 c0000209')
     s.sendto(query[:2] + bytes.fromhex('8180 0001 0001 0000 0000') + question + record, client)
+";
+
+/// A resolver on port 853 that resolves every name to 192.0.2.10. Its argument is the file of its certificate and key.
+const TLS_RESOLVER: &str = "
+import socketserver, ssl, sys
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+context.load_cert_chain(sys.argv[1])
+class Handler(socketserver.BaseRequestHandler):
+    def handle(self):
+        tls = context.wrap_socket(self.request, server_side=True)
+        while query := tls.recv(512)[2:]:
+            question = query[12:query.index(0, 12) + 5]
+            record = bytes.fromhex('c00c 0001 0001 00000001 0004 c000020a')
+            response = query[:2] + bytes.fromhex('8180 0001 0001 0000 0000') + question + record
+            tls.sendall(len(response).to_bytes(2, 'big') + response)
+socketserver.ThreadingTCPServer(('127.0.0.2', 853), Handler).serve_forever()
 ";
 
 fn sh(machine: &Machine, script: &str) -> Result<String> {
@@ -108,4 +125,49 @@ fn custom_dns_names_resolve_even_without_a_master() -> Result<()> {
     sh(&worker, &format!("kill -KILL {process}"))?;
     worker.spawn()?;
     resolves(&worker, "shop.apps.lab.example", "192.0.2.80")
+}
+
+#[test]
+fn names_that_coredns_custom_protects_go_over_tls_or_fail() -> Result<()> {
+    let (network, files) = (Network::new()?, tempfile::tempdir()?);
+    let (host, path) = (network.host(10)?, |name: &str| files.path().join(name));
+    let made = rcgen::generate_simple_self_signed(["dns.example".to_owned()])?;
+    std::fs::write(path("tls.pem"), made.cert.pem() + &made.signing_key.serialize_pem())?;
+    std::fs::write(path("resolv.conf"), "nameserver 127.0.0.2\n")?;
+    let _plain = Process::start(host.command("python3").args(["-c", RESOLVER]), &path("plain.log"))?;
+    let _tls =
+        Process::start(host.command("python3").args(["-c", TLS_RESOLVER]).arg(path("tls.pem")), &path("tls.log"))?;
+    let flags =
+        [format!("--advertise-address={}", host.address), format!("--resolv-conf={}", path("resolv.conf").display())];
+    let mut master = Machine::start(host, "server", "master", &flags)?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    resolves(&master, "far.example", "192.0.2.9")?;
+    let configure = |overrides: &str| {
+        let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
+        let data = json!({"a.override": overrides, "ca.pem": made.cert.pem()});
+        let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+        kubectl.run_with("apply -f -", &config_map.to_string())
+    };
+    let forward = |name: &str| format!("forward . tls://127.0.0.2 {{\ntls_servername {name}\ntls ca.pem\n}}");
+    let status = || {
+        let output = run(master.host.command(binary()?).env("KUBECONFIG", master.kubeconfig()).arg("status"), "")?;
+        anyhow::Ok(output.stdout + &output.stderr)
+    };
+
+    for closed in [forward("other.example"), "acl {\nblock net 10.42.9.0/24\n}".to_owned()] {
+        configure(&forward("dns.example"))?;
+        resolves(&master, "far.example", "192.0.2.10")?;
+        configure(&closed)?;
+        let script = "busybox nslookup -type=a far.example. 10.43.0.10 2>&1 || true";
+        eventually(&closed, TIMEOUT, || contains(&sh(&master, script)?, "SERVFAIL"))?;
+        resolves(&master, "kubernetes.default.svc.cluster.local", "10.43.0.1")?;
+    }
+    eventually("the check fails", TIMEOUT, || contains(&status()?, "a.override, line 1: acl is not supported"))?;
+    ready_nodes(&kubectl, 1)?;
+    configure("")?;
+    eventually("the check passes", TIMEOUT, || {
+        ensure!(!status()?.contains("coredns-custom"));
+        Ok(())
+    })
 }

@@ -160,7 +160,7 @@ fn corefile_rewrite_and_template_directives_change_the_dns_answers() {
 #[test]
 fn invalid_corefile_directives_are_reported_and_the_valid_ones_take_effect() {
     let servers = "good {\n log\n hosts {\n 192.0.2.1 a.good\n 192.0.2.300 b.good\n }\n}
-        tls.example { forward . tls://192.0.2.9 }
+        tls.example { forward . tls://dns.example }
         .:53 other:5353 good { file none.db }
         zone { file zone.db }
         forward . 192.0.2.1";
@@ -181,7 +181,7 @@ fn invalid_corefile_directives_are_reported_and_the_valid_ones_take_effect() {
     expect![[r#"
         a.server, line 2: "log" is ignored: the directives are file, forward, hosts, kubernetes, rewrite and template
         a.server, line 5: the hosts entry "192.0.2.300 b.good" is ignored: expected an IP address and names
-        a.server, line 8: forward is ignored: "tls://192.0.2.9" is not IP, IP:PORT or /etc/resolv.conf (TLS is not supported)
+        a.server, line 8: each resolver of a forward over TLS must be tls://IP or tls://IP:PORT, but one is "tls://dns.example", so the names that it may cover get SERVFAIL
         a.server, line 9: the zone . is ignored: an earlier block has it; for "." use a key that ends in .override
         a.server, line 9: "other:5353" is ignored: only plain DNS on port 53 is served
         a.server, line 9: the zone good. is ignored: an earlier block has it; for "." use a key that ends in .override
@@ -196,6 +196,90 @@ fn invalid_corefile_directives_are_reported_and_the_valid_ones_take_effect() {
         Corefile, line 1: the key is ignored: its name must end in .server or .override, or a directive must name it as a file
     "#]]
     .assert_eq(&lines);
+}
+
+/// Checks that a ConfigMap is reported as failing names, that the names in `closed` fail, and that those in `open` and the cluster's do not.
+#[track_caller]
+fn check_closed(keys: &[(&str, &str)], closed: &[&str], open: &[&str]) {
+    let (custom, problems) = read(keys);
+    assert_eq!(problems.iter().any(Problem::fails_names), !closed.is_empty(), "{keys:?}: {problems:?}");
+    for name in closed {
+        assert_eq!(find(&custom, name, RecordType::A), "ServFail", "{name} with {keys:?}");
+    }
+    for name in open.iter().chain(&["web.ns.svc.cluster.local"]) {
+        assert!(!find(&custom, name, RecordType::A).ends_with("ServFail"), "{name} with {keys:?}");
+    }
+}
+
+#[test]
+fn forward_over_tls_that_cannot_be_set_up_fails_its_names() {
+    for forward in [
+        "forward . tls://dns.example",
+        "forward . TLS://192.0.2.1",
+        "forward . https://192.0.2.1",
+        "forward . tls://192.0.2.1 192.0.2.2",
+        "forward . /etc/resolv.conf tls://192.0.2.1",
+        "forward tls://192.0.2.1",
+        "forward a..b tls://192.0.2.1",
+        "forward . tls://192.0.2.1 { except a..b }",
+        "forward . tls://192.0.2.1 { tls_server_name dns.example }",
+        "forward . tls://192.0.2.1 { tls_servername a..b }",
+        "forward . tls://192.0.2.1 { tls cert.pem key.pem }",
+        "forward . tls://192.0.2.1 { tls missing.pem }",
+        "forward . tls://192.0.2.1 { tls empty.pem }",
+        "forward . tls://192.0.2.1 {\n tls_servername dns.example}",
+    ] {
+        let text = format!("{forward}\nforward . 192.0.2.3");
+        check_closed(&[("a.override", &text), ("empty.pem", "")], &["a.corp"], &[]);
+        check_closed(&[("a.server", &format!("corp {{\n{text}\n}}")), ("empty.pem", "")], &["a.corp"], &[]);
+    }
+    let partial = "forward corp tls://dns.example { except open.corp }";
+    check_closed(&[("a.override", partial)], &["a.corp"], &["a.open.corp", "example.org"]);
+    let tuned = "forward . tls://192.0.2.1 tls://[2001:db8::1]:8853 {\n tls\n health_check 5s\n}";
+    check_closed(&[("a.override", tuned)], &[], &["example.org"]);
+}
+
+#[test]
+fn acl_fails_the_names_of_its_zones_but_in_an_override_none_of_the_cluster() {
+    let server = "corp {\n acl { block }\n hosts { 192.0.2.1 a.corp }\n forward . 192.0.2.2\n}";
+    check_closed(&[("a.server", server)], &["a.corp", "b.corp"], &["example.org"]);
+    let keys = [("a.override", "acl { block }\nkubernetes west"), ("b.server", "lab { forward . 192.0.2.2 }")];
+    check_closed(&keys, &["example.org"], &["web.ns.svc.west", "a.lab"]);
+    let text = "acl corp cluster.local { block }\nrewrite name alias a.corp";
+    check_closed(&[("a.override", text)], &["a.corp", "alias"], &["example.org"]);
+    check_closed(&[("a.server", "corp:5353 { acl { block } }")], &[], &["a.corp"]);
+}
+
+#[test]
+fn protection_in_a_skipped_part_fails_its_names() {
+    let plain = ("z.server", "corp { forward . 192.0.2.2 }");
+    for protection in ["acl { block }", "forward . tls://192.0.2.1"] {
+        let block = |head: &str| format!("{head} {{\n{protection}\n}}\n");
+        check_closed(&[("a.server", protection), plain], &["example.org"], &["a.corp"]);
+        check_closed(&[("a.server", &block(".:53")), plain], &["example.org"], &["a.corp"]);
+        check_closed(&[plain, ("zz.server", &block("corp"))], &["a.corp"], &["example.org"]);
+        check_closed(&[("a.server", &(block("sub.corp:53") + "}")), plain], &["a.sub.corp"], &["a.corp"]);
+        let snippet = block("(safe)") + "lab {\nimport safe\nforward . 192.0.2.2\n}";
+        check_closed(&[("a.server", &snippet)], &["a.lab"], &["example.org"]);
+        let import = ("a.override", "import /etc/coredns/custom/*.conf");
+        check_closed(&[import, ("safe.conf", protection)], &["example.org"], &[]);
+        check_closed(&[import, ("safe.conf", "log"), ("notes", protection)], &[], &["example.org"]);
+    }
+    check_closed(&[("a.override", "log { # acl")], &[], &["example.org"]);
+}
+
+#[test]
+fn node_that_has_not_seen_the_config_map_resolves_only_the_names_of_the_cluster() {
+    assert_eq!(find(&Custom::unknown(), "example.org", RecordType::A), "ServFail");
+    assert_eq!(find(&Custom::unknown(), "web.ns.svc.cluster.local", RecordType::A), "NoError 10.43.0.5");
+}
+
+#[test]
+fn keys_in_binary_data_are_read() {
+    let metadata = serde_json::json!({"namespace": "kube-system", "name": "coredns-custom"});
+    // This is `acl # ä` in Latin-1.
+    let config_map = serde_json::json!({"metadata": metadata, "binaryData": {"a.override": "YWNsICMg5A=="}});
+    assert_eq!(crate::CustomDns::of(&config_map).rejections.len(), 1);
 }
 
 /// Generates random texts from these words and line breaks.

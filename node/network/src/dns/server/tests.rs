@@ -1,5 +1,7 @@
 //! Tests of the cluster DNS with real sockets, all on loopback.
 
+mod tls;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -8,6 +10,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use crate::dns::custom::Files;
 use crate::services::ServiceInfo;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,13 +43,7 @@ impl Upstream {
     }
 
     async fn start() -> (Arc<Upstream>, SocketAddr) {
-        let (udp, tcp, address) = loop {
-            let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            let address = tcp.local_addr().expect("an address");
-            if let Ok(udp) = UdpSocket::bind(address).await {
-                break (udp, tcp, address);
-            }
-        };
+        let (udp, tcp, address) = bind_both().await;
         let upstream = Arc::new(Upstream::default());
         let (first, second) = (upstream.clone(), upstream.clone());
         tokio::spawn(async move {
@@ -66,6 +63,17 @@ impl Upstream {
     }
 }
 
+/// Binds the same free port for UDP and TCP.
+async fn bind_both() -> (UdpSocket, TcpListener, SocketAddr) {
+    loop {
+        let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = tcp.local_addr().expect("an address");
+        if let Ok(udp) = UdpSocket::bind(address).await {
+            return (udp, tcp, address);
+        }
+    }
+}
+
 struct Client {
     udp: SocketAddr,
     tcp: SocketAddr,
@@ -74,6 +82,10 @@ struct Client {
 /// Starts a DNS server on `address` that knows `services` in the namespace `ns`, and returns a client for it. `directives` are Corefile
 /// directives for the main server block, as an `.override` entry of `coredns-custom` gives them.
 fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &str) -> Client {
+    start_with_keys(address, services, [("a.override".into(), directives.into())].into())
+}
+
+fn start_with_keys(address: IpAddr, services: &[(&str, serde_json::Value)], keys: Files) -> Client {
     let settings = Settings { addresses: vec![address], resolv_conf: "/dev/null".into() };
     let server = Arc::new(Server::new("cluster.local", address, settings).expect("a server"));
     for (name, spec) in services {
@@ -82,7 +94,7 @@ fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &s
         let service = ServiceInfo::from_api(&service).expect("complete");
         server.services.write().0.apply_service(service);
     }
-    server.update(Update::Custom([("a.override".into(), directives.into())].into()));
+    server.update(Update::Custom(keys));
     server.update(Update::Nodes([("node-1".into(), vec![[192, 0, 2, 11].into()])].into()));
     server.update(Update::Serve { known: true });
     let sockets = Sockets::bind(SocketAddr::new(address, 0)).expect("sockets");
@@ -93,8 +105,12 @@ fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &s
 
 impl Client {
     async fn ask(&self, name: &str, kind: RecordType, transport: Transport) -> Message {
+        self.send(Query::query(Name::from_ascii(name).expect("a name"), kind), transport).await
+    }
+
+    async fn send(&self, question: Query, transport: Transport) -> Message {
         let mut query = Message::query();
-        query.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+        query.add_query(question);
         let query = query.to_vec().expect("bytes");
         let exchange = async {
             if transport == Transport::Tcp {

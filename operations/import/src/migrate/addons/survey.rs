@@ -5,6 +5,7 @@ use anyhow::Result;
 use api_machinery::{ObjectExt, deployer_of};
 use cluster_settings::ClusterSettings;
 use kubelet_config::yaml::scalars_as_text;
+use node_network::CustomDns;
 use serde_json::{Value, json};
 
 use super::Addon;
@@ -157,6 +158,9 @@ impl Retirement {
         let unusual = unusual_lines(config.text(&["data", "Corefile"]));
         self.unsupported
             .extend(unusual.map(|line| format!("`{line}` in the Corefile; put it into the ConfigMap coredns-custom")));
+        let rejections = CustomDns::of(&api.get(CustomDns::PATH).await?).rejections;
+        self.unsupported
+            .extend(rejections.iter().map(|rejection| format!("in the ConfigMap coredns-custom, {rejection}")));
         let policies = api.list("/apis/networking.k8s.io/v1/networkpolicies").await?;
         if !settings.network_policy
             && policies.iter().any(|policy| policy.list(&["spec", "policyTypes"]).contains(&json!("Egress")))
@@ -170,7 +174,7 @@ impl Retirement {
             let data = json!({"node-hosts.override": format!("hosts {{\n{}\nfallthrough\n}}\n", hosts.trim())});
             self.actions.push(Action::Apply {
                 what: "copy the names of today's nodes into the ConfigMap coredns-custom",
-                path: "/api/v1/namespaces/kube-system/configmaps/coredns-custom",
+                path: CustomDns::PATH,
                 object: json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom"}, "data": data}),
             });
         }
