@@ -1,7 +1,7 @@
 //! The notes of docs/upgrade-notes.md that objects or machines can decide. Each note lists what it affects.
 
-mod load_balancers;
 mod dns;
+mod load_balancers;
 mod objects;
 
 use std::time::SystemTime;
