@@ -131,6 +131,8 @@ pub const PEER_FRAMES_PER_WRITE: usize = 64;
 pub const PEER_BUFFER_BYTES: usize = 32 * 1024;
 /// The maximum number of connections from other members at one listener.
 pub const PEER_CONNECTIONS: usize = 128;
+/// How long another member may acknowledge nothing on a connection that it has opened, before the kernel ends that.
+pub const PEER_SILENCE: Duration = Duration::from_secs(30);
 /// The maximum number of incoming peer connections that have finished their TLS handshake and are queued until the member accepts them.
 pub const PEER_HANDSHAKES: usize = 16;
 /// The maximum number of append requests in flight to one member.

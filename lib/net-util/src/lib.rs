@@ -1,5 +1,7 @@
-//! net-util: connecting to a name with several addresses, coalescing of a connection's small writes, and relaying between two connections.
+//! net-util: accepting connections, connecting to a name with several addresses, coalescing of a connection's small writes, and
+//! relaying between two connections.
 
+pub mod accept;
 pub mod connect;
 pub mod cork;
 pub mod relay;

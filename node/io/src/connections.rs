@@ -103,7 +103,7 @@ where
             return;
         };
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = net_util::accept::tcp(&listener) => accepted,
             () = stop.cancelled() => return,
         };
         let (stream, address) = match accepted {

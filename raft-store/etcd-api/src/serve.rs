@@ -160,7 +160,7 @@ impl Front {
 
 /// Accepts the next connection. It returns the connection only when enough file descriptors remain for the store's own files.
 async fn accept(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
-    let (stream, _) = listener.accept().await?;
+    let (stream, _) = net_util::accept::tcp(listener).await?;
     Ok(raft_store::wait_for_descriptor(stream.into_std()?).await)
 }
 

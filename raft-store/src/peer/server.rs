@@ -64,6 +64,9 @@ async fn serve(mut listener: Box<dyn PeerListener>, peers: Arc<Peers>, service: 
                             tracing::debug!(%error, "a peer connection failed");
                         }
                     });
+                    if connections.len() == limits::PEER_CONNECTIONS {
+                        tracing::warn!(limit = limits::PEER_CONNECTIONS, "the peer port has too many connections: new ones wait until one ends");
+                    }
                 }
                 // Out of file handles, as a rule: wait until a connection ends, or a little.
                 Err(error) => {

@@ -169,7 +169,7 @@ impl PeerListener for Accepting {
     async fn accept(&mut self) -> io::Result<Box<dyn PeerStream>> {
         loop {
             tokio::select! {
-                stream = self.listener.accept() => {
+                stream = net_util::accept::tcp_with_user_timeout(&self.listener, limits::PEER_SILENCE) => {
                     let (stream, _) = stream?;
                     stream.set_nodelay(true)?;
                     let Some(tls) = self.tls.clone() else {

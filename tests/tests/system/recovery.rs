@@ -14,3 +14,4 @@ mod rotations;
 mod runtime;
 mod succession;
 mod two_faults;
+mod vanished;

@@ -86,7 +86,7 @@ pub(crate) async fn serve(
         let Ok(slot) = slot else { return };
         let accepted = tokio::select! {
             () = stop.cancelled() => return,
-            accepted = listener.accept() => accepted,
+            accepted = net_util::accept::tcp(&listener) => accepted,
         };
         let (stream, remote) = match accepted {
             Ok((stream, address)) => (stream, address.ip().to_canonical()),

@@ -136,7 +136,7 @@ async fn send(socket: &UdpSocket, bytes: Option<Vec<u8>>, client: std::net::Sock
 async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
     let connections = Slots::new(MAX_CONNECTIONS);
     loop {
-        match listener.accept().await {
+        match net_util::accept::tcp(&listener).await {
             Ok((stream, client)) => {
                 let Some(permit) = connections.take(client.ip()) else {
                     continue;

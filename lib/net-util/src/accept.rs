@@ -1,0 +1,71 @@
+//! Accepts TCP connections that end when their peer has vanished.
+//!
+//! A peer that loses power or its link closes nothing. Without the kernel's keepalive, its connections would keep their slots at a
+//! listener for as long as the process runs.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+
+/// How long a connection is silent before the first probe, and between probes. As in Go, the ninth unanswered one ends it.
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
+const PROBES: u32 = 9;
+
+/// Accepts the next connection, which ends 150 s after an idle peer has vanished. A peer that only pauses its reading keeps it.
+///
+/// # Errors
+///
+/// Returns the errors of [`TcpListener::accept`].
+pub async fn tcp(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    let (stream, peer) = listener.accept().await?;
+    let keepalive = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL).with_retries(PROBES);
+    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    Ok((stream, peer))
+}
+
+/// Accepts like [`tcp`], but the connection also ends once data or a probe has gone unacknowledged for `limit`. That cuts off a peer that
+/// pauses its reading too, so it is only for peers that connect again and lose nothing.
+///
+/// # Errors
+///
+/// Returns the errors of [`TcpListener::accept`].
+pub async fn tcp_with_user_timeout(listener: &TcpListener, limit: Duration) -> io::Result<(TcpStream, SocketAddr)> {
+    let (stream, peer) = tcp(listener).await?;
+    SockRef::from(&stream).set_tcp_user_timeout(Some(limit))?;
+    Ok((stream, peer))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    /// Writes to `stream` until that fails.
+    async fn flood(mut stream: TcpStream) -> io::Error {
+        loop {
+            if let Err(error) = stream.write_all(&[0; 1 << 16]).await {
+                return error;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_user_timeout_cuts_off_a_reader_that_pauses() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let connect = || TcpStream::connect(listener.local_addr().unwrap());
+        let _paused = (connect().await.unwrap(), connect().await.unwrap());
+        let (patient, _) = tcp(&listener).await.unwrap();
+        let (strict, _) = tcp_with_user_timeout(&listener, Duration::from_secs(1)).await.unwrap();
+        let socket = SockRef::from(&patient);
+        assert!(socket.keepalive().unwrap() && socket.tcp_user_timeout().unwrap().is_none());
+        tokio::select! {
+            biased;
+            error = flood(patient) => panic!("{error}"),
+            error = flood(strict) => assert_eq!(error.kind(), io::ErrorKind::TimedOut),
+        }
+    }
+}
