@@ -7,9 +7,10 @@ use testbed::repository;
 
 /// The manual's procedures whose commands need Xebec installed as a service, each as a page and a heading. `long/install/procedures.rs`
 /// runs them.
-const PROCEDURES: [(&str, &str); 7] = [
+const PROCEDURES: [(&str, &str); 8] = [
     ("docs/backups.md", "Take a snapshot now"),
     ("docs/backups.md", "Restore"),
+    ("docs/backups.md", "Undo a restore"),
     ("docs/backups.md", "On another machine"),
     ("docs/disaster-recovery.md", "When a master is lost"),
     ("docs/disaster-recovery.md", "When the majority is lost"),

@@ -99,6 +99,21 @@ pub fn reset(server: &Path, assurance: Assurance) -> Result<Option<Recovered>> {
     Ok(Some(Recovered { aside: Some(aside), others }))
 }
 
+/// Fails if masters still run that the last reset of `member` has yet to stop. They accept its notice only under the members' CA in `keys`,
+/// so that CA must not be replaced yet. This blocks, and must run in a blocking thread of the runtime.
+pub(crate) fn refuse_new_peer_ca(server: &Path, member: &StoppedMember, keys: &keys::Bundle) -> Result<()> {
+    let Record { replaces, unaware, .. } = former(member, member.cluster_id(), Vec::new())?.record.unwrap_or_default();
+    let responses = Survey::take(server, keys, unaware)?.clusters.into_iter();
+    let running = Vec::from_iter(responses.filter(|(_, cluster)| replaces.contains(cluster)).map(|(url, _)| url));
+    ensure!(
+        running.is_empty(),
+        "the former masters at {} still run, and a new CA for the store's members would leave them as a second cluster: stop them, \
+         start this master again, and rejoin them with --join",
+        running.join(", ")
+    );
+    Ok(())
+}
+
 /// Fails if a process responds at this stopped master's peer address, because it may be the machine that this one was cloned from. A reset
 /// of the clone would stop all masters of the original cluster.
 fn refuse_clone(own: &Member) -> Result<()> {

@@ -42,7 +42,10 @@ pub enum EncryptionError {
         "the root key is missing, or is not NAME:BASE64 of 32 bytes: copy {ENCRYPTION_KEY_FILE} from another master"
     )]
     RootUnusable,
-    #[error("the store's secrets are encrypted under another root key than {ENCRYPTION_KEY_FILE} holds: {0}")]
+    #[error(
+        "the store's secrets are encrypted under another root key than {ENCRYPTION_KEY_FILE} holds ({0}); if this master has missed a rotation \
+         of the server token, copy the file `token` from another master"
+    )]
     OtherRoot(String),
     #[error("failed to read the store's encryption keys: {0}")]
     Ring(String),

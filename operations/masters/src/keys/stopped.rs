@@ -14,7 +14,7 @@ use super::{Bundle, Credential, rotation};
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::server_token_of;
 use crate::reset::STORE;
-use crate::{copy, settings};
+use crate::{copy, reset, settings};
 
 const WRONG_TOKEN: &str = "cannot decrypt the cluster keys: --token must be the server token of that time, which was in DATA_DIR/server/token";
 
@@ -191,6 +191,11 @@ pub fn prepare_start(server: &Path, restored: Option<&StoppedMember>, given: Opt
              DATA_DIR/server/token)"
         ),
     })?;
+    if let Some(member) = member.filter(|_| plan.create.contains(&Credential::PeerCa))
+        && let Some(former) = held.own.saved.as_ref().map(|saved| &saved.keys).or(held.store())
+    {
+        reset::refuse_new_peer_ca(server, member, &former.bundle)?;
+    }
     for credential in std::mem::take(&mut plan.create) {
         tracing::warn!("this master is the only one, and makes a new version of {credential}");
         create(credential, &mut plan.keys.bundle)?;

@@ -150,7 +150,7 @@ fn a_cluster_is_recovered_from_its_witness_and_the_token() -> Result<()> {
     let mut restore = Command::new(binary()?);
     restore.args(["cluster", "restore", "--token", token.trim()]);
     restore.arg(witness.file("")).arg("--data-dir").arg(first.data_dir());
-    contains(&run(&mut restore, "")?.stderr, "stop the witness first")?;
+    contains(&run(&mut restore, "")?.stderr, "stop its witness or master first")?;
     process.kill()?;
     contains(&run(&mut restore, "")?.ok()?, "A witness is left out")?;
     first.spawn()?;

@@ -25,6 +25,24 @@ fn reset_of_a_stopped_master_is_refused_while_the_others_have_a_quorum() -> Resu
     stops_for_good(&mut first)
 }
 
+#[test]
+fn reset_master_makes_no_new_peer_ca_while_its_former_peers_run() -> Result<()> {
+    let network = Network::new()?;
+    let [mut first, mut second, mut third] = three_masters(&network, &[])?;
+    first.kill()?;
+    on(&first, &["cluster", "reset", "--accept-data-loss"])?;
+    let key = first.data_dir().join("server/tls/etcd/peer-ca.key");
+    let former = fs::read(&key)?;
+    [key.with_extension("crt"), key.clone()].iter().try_for_each(fs::remove_file)?;
+    let refused = run(first.host.command("timeout").arg("60").arg(binary()?).args(&first.arguments), "")?;
+    contains(&refused.stderr, "would leave them as a second cluster")?;
+    second.kill()?;
+    third.kill()?;
+    start(&mut first)?;
+    ensure!(fs::read(&key)? != former, "the CA is not new");
+    Ok(())
+}
+
 /// Restores a snapshot of `original` on a spare machine under the original's name, and checks that this makes a copy.
 fn rehearse_beside(network: &Network, original: &mut Machine) -> Result<Machine> {
     let snapshot = on(original, &["snapshot", "save"])?;

@@ -29,6 +29,7 @@ impl Operator {
             .join("\n")
             .replace("xebec install server", INSTALL)
             .replace("192.0.2.11", &self.master)
+            .replace("replaced/TIME", "$(dirname /var/lib/xebec/server/replaced/*/store)")
             .replace("FILE", "/root/snapshot")
             .replace("K10…", &self.token);
         let printed = on.run(&format!("export KUBECONFIG=/var/lib/xebec/server/admin.kubeconfig\n{script}"))?;
@@ -107,7 +108,14 @@ fn restore(operator: &mut Operator, [first, second, third]: &[FreshMachine; 3]) 
     voters(first, 3)?;
     let found = third.kubectl("get configmaps")?;
     ensure!(found.contains("kept") && !found.contains("later"), "{found}");
-    Ok(())
+
+    operator.follow(first, BACKUPS, "Undo a restore", 0)?;
+    for other in [second, third] {
+        eventually("it has stopped", WAIT_TIMEOUT, || other.run("test -f /var/lib/xebec/server/left-out.json"))?;
+        operator.follow(other, BACKUPS, "Restore", 1)?;
+    }
+    voters(first, 3)?;
+    third.kubectl("get configmap later").map(drop)
 }
 
 fn change_cas(operator: &mut Operator, first: &FreshMachine, second: &FreshMachine) -> Result<()> {
