@@ -75,7 +75,7 @@ fn docker_certificates(files: &BTreeMap<String, PathBuf>) -> String {
     let cas = files.keys().filter(|name| name.ends_with(".crt")).map(|name| name.as_str().into());
     let clients = files.keys().filter_map(|name| {
         let key = format!("{}.key", name.strip_suffix(".cert")?);
-        Some(vec![name.as_str(), if files.contains_key(&key) { &key } else { "" }].into())
+        Some(vec![name.as_str(), if files.contains_key(&key) { &key } else { name }].into())
     });
     let settings: [(_, Vec<Value>); 2] = [("ca", cas.collect()), ("client", clients.collect())];
     let settings = settings.into_iter().filter(|(_, files)| !files.is_empty());
@@ -108,12 +108,15 @@ mod tests {
     fn certificates_in_the_layout_of_docker_do_not_hide_the_mirrors_of_registries_yaml() {
         let directory = tempfile::tempdir().unwrap();
         let [external, output] = ["external", "output"].map(|name| directory.path().join(name));
-        for name in ["ca.crt", "node.cert", "node.key"] {
+        for name in ["both.cert", "ca.crt", "node.cert", "node.key"] {
             write_if_changed(&external.join("a").join(name), name).unwrap();
         }
         write(&[("a".to_owned(), "\n[host]\n\n[host.mirror]\n".to_owned())].into(), &external, &output).unwrap();
         let read = |name: &str| std::fs::read_to_string(output.join("a").join(name)).unwrap().replace('\n', "");
-        assert_eq!(read(FILE), r#"ca = ["ca.crt"]client = [["node.cert", "node.key"]][host.mirror]"#);
+        assert_eq!(
+            read(FILE),
+            r#"ca = ["ca.crt"]client = [["both.cert", "both.cert"], ["node.cert", "node.key"]][host.mirror]"#
+        );
         assert_eq!(read("node.key"), "node.key");
     }
 
