@@ -52,6 +52,8 @@ def run(program: Program, test: str) -> bool:
     # A file, because a process that outlives a test would keep a pipe open.
     with tempfile.TemporaryFile() as output, tempfile.NamedTemporaryFile("r") as skips:
         variables = {"CARGO_MANIFEST_DIR": str(program.package), "XEBEC_SKIPPED": skips.name, "XEBEC_VERIFY": "1"}
+        # Debug text in a log says nothing about this build. `make test-all` lists it.
+        variables["XEBEC_DEBUG_TEXT"] = os.devnull
         status = subprocess.call(
             command, cwd=program.package, env=os.environ | variables, stdin=subprocess.DEVNULL, stdout=output, stderr=output
         )
