@@ -17,6 +17,7 @@ const PLAN: &str = "Delete the Plans that upgrade k3s before you move, and use `
 const LONGHORN: &str =
     "Set csi.kubeletRootDir=/var/lib/kubelet in Longhorn's chart before you move, or it cannot deploy its CSI driver";
 const DNS: &str = "Keep CoreDNS, or remove each acl and each forward over TLS that docs/dns.md does not describe. Xebec's DNS answers their names with SERVFAIL";
+const TAINT: &str = "Label these nodes node.kubernetes.io/exclude-from-external-load-balancers, unless they may serve load balancers. Their taints do not keep Xebec's off";
 
 /// The files and directories of k3s.
 const ROOTS: [&str; 4] = ["/run/k3s", "/var/lib/rancher/k3s", "/etc/rancher/k3s", "/usr/local/bin/k3s"];
@@ -51,6 +52,9 @@ pub(crate) fn changes(resource: &str, object: &Value) -> BTreeSet<&'static str> 
     if resource == "configmaps" && !CustomDns::of(object).rejections.is_empty() {
         changes.insert(DNS);
     }
+    if resource == "nodes" && repels_service_lb(object) {
+        changes.insert(TAINT);
+    }
     if resource == "plans.upgrade.cattle.io" && object.text(&["spec", "upgrade", "image"]).contains("k3s-upgrade") {
         changes.insert(PLAN);
     }
@@ -61,6 +65,18 @@ pub(crate) fn changes(resource: &str, object: &Value) -> BTreeSet<&'static str> 
         changes.insert(LONGHORN);
     }
     changes
+}
+
+/// Returns whether a node of k3s has a lasting taint that the pods of its ServiceLB do not tolerate.
+fn repels_service_lb(node: &Value) -> bool {
+    const TOLERATED: [&str; 3] =
+        ["CriticalAddonsOnly", "node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
+    let repels = |taint: &Value| {
+        let key = taint.text(&["key"]);
+        taint["effect"] != "PreferNoSchedule" && !TOLERATED.contains(&key) && !key.starts_with("node.kubernetes.io/")
+    };
+    node.text(&["status", "nodeInfo", "kubeletVersion"]).contains("+k3s")
+        && node.list(&["spec", "taints"]).iter().any(repels)
 }
 
 /// Searches every string, because paths are also in scripts and in the values of charts.
@@ -102,6 +118,7 @@ mod tests {
         let longhorn = |container: Value| json!({"metadata": {"name": "longhorn-driver-deployer"}, "spec": {"template": {"spec": {"containers": [container]}}}});
         let variable = |value: &str| json!({"env": [{"name": "KUBELET_ROOT_DIR", "value": value}]});
         let dns = |name: &str, text: &str| json!({"metadata": {"namespace": "kube-system", "name": name}, "data": {"a.server": text}});
+        let node = |key: &str| json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}, "status": {"nodeInfo": {"kubeletVersion": "v1.36.1+k3s1"}}});
         let script = "cp /var/lib/rancher/k3s/storage/a /var/lib/rancher/k3s/server/manifests";
         for (resource, object, expected) in [
             ("pods", pod("Node", "/var/run/k3s/containerd/containerd.sock"), Some(SOCKET)),
@@ -114,6 +131,8 @@ mod tests {
             ("configmaps", json!({"data": {"script": script}}), Some(OTHER_PATH)),
             ("configmaps", dns("coredns-custom", "corp { acl { block } }"), Some(DNS)),
             ("configmaps", dns("coredns-custom", "corp { forward . tls://192.0.2.1 }"), None),
+            ("nodes", node("edge"), Some(TAINT)),
+            ("nodes", node("CriticalAddonsOnly"), None),
             ("configmaps", dns("other", "corp { acl { block } }"), None),
             ("addons.k3s.cattle.io", json!({"spec": {"source": "/var/lib/rancher/k3s/server/manifests/a"}}), None),
             ("plans.upgrade.cattle.io", plan("rancher/k3s-upgrade"), Some(PLAN)),

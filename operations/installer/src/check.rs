@@ -164,9 +164,14 @@ fn flags(options: &Options) -> Vec<PreflightFailure> {
     let master = options.master.as_ref();
     let of_master = master.and_then(|master| masters::preflight::check_start(master, peer_port).err());
     let errors = options.flag_error.iter().chain(&of_master);
-    errors
-        .map(|error| PreflightFailure::fatal(describe(error), "correct the flags").caused_by(error.as_ref()))
-        .collect()
+    let errors =
+        errors.map(|error| PreflightFailure::fatal(describe(error), "correct the flags").caused_by(error.as_ref()));
+    let service = options.role.service;
+    let ignored = service.ignored_variables().into_iter().map(|name| {
+        let what = format!("systemd would ignore {name} in {}", service.environment_file().display());
+        PreflightFailure::fatal(what, "remove the word `export` from that line")
+    });
+    errors.chain(ignored).collect()
 }
 
 fn programs(Options { role, .. }: &Options) -> Vec<PreflightFailure> {

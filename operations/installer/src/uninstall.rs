@@ -90,6 +90,12 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             _ => "kubectl delete node",
         };
         println!("{name} and its data were removed. If the cluster still exists, run: {forget} NAME");
+        if let Some(folder) = machine::k3s_guard::data_dir() {
+            eprintln!(
+                "warning: {} is k3s', and is kept with its keys and volumes; its uninstall script deletes them",
+                folder.display()
+            );
+        }
     } else {
         println!(
             "{name} and its pods are stopped. {CONFIG_DIR} and {} are kept: `xebec install {}` reuses them, `xebec uninstall \

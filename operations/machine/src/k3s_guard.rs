@@ -4,7 +4,7 @@
 //! it as masked, and k3s' scripts do not try to stop it.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use file_util::atomic_file;
@@ -39,6 +39,11 @@ pub fn remove(purge: bool) -> Result<()> {
         atomic_file::remove(Path::new(GUARD))?;
     }
     Ok(())
+}
+
+/// Returns k3s' data directory, if it is there. A moved cluster has left its keys and the volumes of local-path in it.
+pub fn data_dir() -> Option<PathBuf> {
+    Some(Path::new("/").join(DATA_DIR)).filter(|folder| folder.exists())
 }
 
 /// Returns whether the machine has k3s' data directory or, since that can be elsewhere, one of its units.

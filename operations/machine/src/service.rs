@@ -160,12 +160,7 @@ impl Service {
     /// Returns a handle that controls the service through this machine's init system, systemd or OpenRC. If neither is running, as in a
     /// machine image that is being built, it uses the one that is installed.
     pub fn init(self) -> Box<dyn InitSystem> {
-        let has = |program| node::find_program(program).is_some();
-        if !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {
-            Box::new(openrc::OpenRc(self))
-        } else {
-            Box::new(systemd::Systemd(self))
-        }
+        if uses_openrc() { Box::new(openrc::OpenRc(self)) } else { Box::new(systemd::Systemd(self)) }
     }
 
     /// Returns advice on where to look if the service does not respond.
@@ -178,6 +173,11 @@ impl Service {
     pub fn log(self) -> String {
         output("sh", &["-c", &self.init().log_command(8)]).unwrap_or_default()
     }
+}
+
+fn uses_openrc() -> bool {
+    let has = |program| node::find_program(program).is_some();
+    !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl"))
 }
 
 /// Whether a file, which need not exist, is on a read-only file system.

@@ -18,6 +18,12 @@ impl Service {
         parse(&text_file::read(self.environment_file()).unwrap_or_default())
     }
 
+    /// Returns the names of the variables in the service's environment file that its init system would ignore.
+    pub fn ignored_variables(self) -> Vec<String> {
+        let text = text_file::read(self.environment_file()).ok().filter(|_| !super::uses_openrc());
+        exported(&text.unwrap_or_default())
+    }
+
     /// Returns the token that an earlier `xebec install` has left for a service that still waits to join, unless it has escapes.
     pub fn pending_token(self) -> Option<String> {
         let text = text_file::read(self.environment_file()).ok().filter(|_| !self.has_joined())?;
@@ -58,6 +64,12 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     (!name.starts_with(['#', ';'])).then(|| (name.trim(), unquoted(value.trim())))
 }
 
+/// Returns the names in the lines that begin with `export`, which systemd drops.
+fn exported(text: &str) -> Vec<String> {
+    let lines = text.lines().filter(|line| line.trim_start().starts_with("export "));
+    lines.filter_map(assignment).map(|(name, _)| name.to_owned()).collect()
+}
+
 fn parse(text: &str) -> Vec<(String, String)> {
     let variables = text.lines().filter_map(assignment).filter(|(name, _)| !TOKENS.contains(name));
     variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -79,6 +91,11 @@ fn unquoted(value: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn lines_that_systemd_drops_are_named_without_their_values() {
+        assert_eq!(super::exported("A=1\n export B=secret\n# export C=1\nexport_D=1\n"), ["B"]);
+    }
+
     #[test]
     fn environment_file_is_read_without_its_comments_quotes_and_tokens() {
         let variables = super::parse("# A=0\nK3S_NODE_NAME=\"a b\"\nXEBEC_TOKEN=secret\n\nexport B='c=d'\n");

@@ -55,7 +55,9 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
     let guard = "/etc/systemd/system/k3s-xebec-guard.service";
     first.run(&format!("test ! -e {guard}; mkdir -p /var/lib/rancher/k3s/{{server,storage/pvc-1}}"))?;
     first.run(&format!("systemctl restart xebec-server; xebec uninstall; test -f {guard} -a ! -s {guard}"))?;
-    contains(&first.run(&format!("xebec uninstall --purge 2>&1; test ! -e {guard}"))?, "its last master")
+    let printed = first.run(&format!("xebec uninstall --purge 2>&1; test ! -e {guard}"))?;
+    contains(&printed, "/var/lib/rancher/k3s is k3s'")?;
+    contains(&printed, "its last master")
 }
 
 #[test]
