@@ -25,7 +25,8 @@ pub enum LostStore {
     #[error(
         "{0}/store/store.json is missing, but this master's cluster has other members. Run `xebec member remove` for this one on \
          another master, and then `{rejoin} --join https://MASTER:6443` here. If no other master serves, run `xebec cluster restore \
-         SNAPSHOT` (docs/disaster-recovery.md). To create a new cluster instead, remove {0}",
+         SNAPSHOT` (docs/disaster-recovery.md). To create a new cluster instead, remove {0}, which by default has your \
+         snapshots",
         rejoin = rejoin::command(.0)
     )]
     WithPeers(PathBuf),

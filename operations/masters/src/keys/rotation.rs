@@ -92,7 +92,7 @@ impl Extension for Api {
             (&Method::GET, []) => self.readiness().await,
             (&Method::PUT, [id]) => self.prepare(id, &request.body).await,
             (&Method::POST, [id, "begin"]) => self.begin(id, &request.body).await,
-            (&Method::POST, [id, "finish"]) => self.finish(id, &request.body).await,
+            (&Method::POST, [_, "finish"]) => self.finish(&request.body).await,
             (&Method::DELETE, [id]) => self.forget(id).await,
             (_, [] | [_] | [_, "begin" | "finish"]) => return Err(Status::method_not_allowed()),
             _ => return Err(Status::no_such_path()),
@@ -169,15 +169,16 @@ impl Api {
     }
 
     /// Keeps only the root key whose fingerprint is the body.
-    async fn finish(&self, id: &str, body: &[u8]) -> Result<Value> {
+    async fn finish(&self, body: &[u8]) -> Result<Value> {
         let current = self.keys.settled().await?;
         let lines = current.keys.bundle.root_keys();
         let (first, others) = lines.split_first().context("the cluster has no root key")?;
         ensure!(pki::fingerprint(first.as_bytes()).as_bytes() == body, "another rotation has begun meanwhile");
         let ring = stored::get(self.keys.store(), RING_KEY.into()).await?;
         ensure!(ring.is_some_and(|ring| opens_ring(first, ring.value)), "the data keys still need a former root key");
-        // A snapshot has the store's history, in which the former token opens the bundle from before the rotation.
-        if read(self.keys.server()).iter().any(|pending| pending.id == id && pending.token.is_some()) {
+        // A snapshot has the store's history, in which the former token opens the bundle from before the rotation. That
+        // may have been an earlier rotation, which was interrupted.
+        if read(self.keys.server()).iter().any(|pending| pending.token.is_some()) {
             match self.keys.store().compact(current.revision, true).await {
                 Ok(_) | Err(raft_store::Error::Compacted { .. }) => {}
                 Err(error) => return Err(error.into()),

@@ -117,8 +117,8 @@ fn master_that_is_killed_in_a_rotation_of_the_server_token_gets_it_when_it_start
     let mut masters = three_masters(&network, &[])?;
     let kubectls = masters.iter_mut().map(Machine::kubectl).collect::<Result<Vec<_>>>()?;
     kubectls[0].run("create secret generic before --from-literal=key=value")?;
-    let new =
-        format!("{}::abcdef.0123456789abcdef", file(&masters[0], "token")?.split_once("::").context("no hash")?.0);
+    let former = file(&masters[0], "token")?;
+    let new = format!("{}::abcdef.0123456789abcdef", former.split_once("::").context("no hash")?.0);
     let (mut ids, mut revision) = (Vec::new(), serde_json::Value::Null);
     for kubectl in &kubectls {
         let readiness: serde_json::Value = serde_json::from_str(&kubectl.run("get --raw /xebec/keys")?)?;
@@ -135,7 +135,9 @@ fn master_that_is_killed_in_a_rotation_of_the_server_token_gets_it_when_it_start
     ensure!(file(&masters[2], "token")? == new && masters[2].data_dir().join("server/key-rotation").exists());
     kubectls[2].run("get secret before")?;
     eventually("the rotation is reported", WAIT_TIMEOUT, || contains(&problems(&masters[2])?, "is unfinished"))?;
-    eventually("the rotation is run again", WAIT_TIMEOUT, || on(&masters[2], &ROTATE_TOKEN))?;
+    // Either command completes it.
+    eventually("the rotation is run again", WAIT_TIMEOUT, || on(&masters[2], &ROTATE_ROOT_KEY))?;
+    ensure!(Knowledge::from_token(&masters[2], &former)?.keys.is_empty(), "the former token opens later snapshots");
     eventually("the cluster is healthy", WAIT_TIMEOUT, || xebec(&masters[0].kubeconfig(), &["status"]))?;
     all_agree(&mut masters)
 }
