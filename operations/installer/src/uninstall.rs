@@ -42,27 +42,8 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         }
         eprintln!("warning: {missing}. Data in another directory, or on a disk that is not mounted, is not deleted.");
     }
-    if purge && service == Service::SERVER && init.pid().is_some() {
-        let unchanged = || {
-            let stop = init.command("stop");
-            format!(
-                "nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: {stop})"
-            )
-        };
-        let masters = list_masters(&data_dir).await.with_context(unchanged)?;
-        purge::confirm(&data_dir, has_other_masters(&masters))?;
-        if has_other_masters(&masters) {
-            leave_cluster(&data_dir, &masters).await.with_context(unchanged)?;
-        }
-    } else if purge {
-        let has_peers = masters::has_recorded_peers(&data_dir.join("server"));
-        if has_peers {
-            eprintln!(
-                "warning: this master is stopped, so it cannot leave its cluster. If it is still a member, run `xebec member remove \
-                 NAME` on another master. That needs a majority: if the others have none, start this master before the purge."
-            );
-        }
-        purge::confirm(&data_dir, has_peers)?;
+    if purge {
+        confirm_and_leave(service, &data_dir).await?;
     }
     init.uninstall()?;
     halt::without_asking(&data_dir, purge).await?;
@@ -108,6 +89,33 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         println!(
             "If a CNI provider such as Cilium ran here, reboot: its devices, rules and eBPF programs are still in place."
         );
+    }
+    Ok(())
+}
+
+/// Asks before a purge, and takes a running master out of its cluster.
+async fn confirm_and_leave(service: Service, data_dir: &Path) -> Result<()> {
+    let init = service.init();
+    if service != Service::SERVER || init.pid().is_none() {
+        let has_peers = masters::has_recorded_peers(&data_dir.join("server"));
+        if has_peers {
+            eprintln!(
+                "warning: this master is stopped, so it cannot leave its cluster. If it is still a member, run `xebec member remove \
+                 NAME` on another master. That needs a majority: if the others have none, start this master before the purge."
+            );
+        }
+        return purge::confirm(data_dir, has_peers);
+    }
+    let unchanged = || {
+        let stop = init.command("stop");
+        format!(
+            "nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: {stop})"
+        )
+    };
+    let masters = list_masters(data_dir).await.with_context(unchanged)?;
+    purge::confirm(data_dir, has_other_masters(&masters))?;
+    if has_other_masters(&masters) {
+        leave_cluster(data_dir, &masters).await.with_context(unchanged)?;
     }
     Ok(())
 }
