@@ -129,12 +129,12 @@ async fn watches_resume_without_losing_events_after_the_server_is_killed() -> Re
     for round in 0..3 {
         let watch = api.watch(&parameters, &version).await?;
         let mut watch = Box::pin(watch);
-        for number in 0..5 {
+        for number in 0..50 {
             let name = format!("object-{round}-{number}");
             api.create(&PostParams::default(), &config_map(&name, "")).await?;
         }
-        // Three of five are seen before the server dies: the others must come after its return.
-        for _ in 0..3 {
+        // Some are seen before the server dies: the others must come after its return.
+        for _ in 0..40 {
             let event = tokio::time::timeout(WAIT_TIMEOUT, watch.try_next()).await??;
             note(event.context("the watch goes on")?, &mut version, &mut seen)?;
         }
@@ -143,13 +143,13 @@ async fn watches_resume_without_losing_events_after_the_server_is_killed() -> Re
         cluster.spawn()?;
         cluster.wait_ready()?;
         let mut watch = Box::pin(api.watch(&parameters, &version).await?);
-        for _ in 3..5 {
+        for _ in 40..50 {
             let event = tokio::time::timeout(WAIT_TIMEOUT, watch.try_next()).await??;
             note(event.context("the watch goes on")?, &mut version, &mut seen)?;
         }
     }
     let expected: Vec<String> =
-        (0..3).flat_map(|round| (0..5).map(move |number| format!("object-{round}-{number}"))).collect();
+        (0..3).flat_map(|round| (0..50).map(move |number| format!("object-{round}-{number}"))).collect();
     ensure!(seen == expected, "{seen:?}");
     Ok(())
 }

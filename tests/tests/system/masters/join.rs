@@ -128,6 +128,8 @@ fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result
     contains(&listed, "for the test")?;
     let (id, secret) = bootstrap.split_once('.').context("a token")?;
     ensure!(!listed.contains(secret), "the list shows the secret");
+    let wrong_secret = format!("{hash}::{id}.0123456789abcdef");
+    contains(&refused(host, server, &wrong_secret)?, "the cluster does not know this token")?;
     contains(&token(kubeconfig, &["delete", id])?, &format!("token \"{id}\" deleted"))?;
     contains(&refused(host, server, good)?, "the cluster does not know this token")?;
     let short = token(kubeconfig, &["create", "--ttl=1s"])?;
