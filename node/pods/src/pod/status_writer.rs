@@ -334,7 +334,7 @@ mod tests {
         }
 
         async fn get_node(&self) -> kube::Result<Node> {
-            unreachable!("the writer only patches")
+            std::future::pending().await
         }
 
         async fn patch_status(&self, _pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>> {
@@ -343,7 +343,7 @@ mod tests {
         }
 
         async fn delete_pod(&self, _pod: &Pod) -> kube::Result<()> {
-            unreachable!("the writer only patches")
+            std::future::pending().await
         }
     }
 
