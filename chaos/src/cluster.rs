@@ -32,6 +32,7 @@ pub use masters::{API_PORT, leader};
 pub use member::Member;
 pub use neighbour::NEIGHBOUR_MAC;
 pub use network::Network;
+pub use stores::PEER_PORT;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// The timeout of one request to one member.

@@ -10,6 +10,7 @@ mod schedule;
 mod stalls;
 mod surroundings;
 mod symptoms;
+mod vanish;
 mod witness;
 
 use std::fmt;
@@ -75,6 +76,7 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::DeadWebhook, "dead-webhook"),
     (Kind::SecondCluster, "second-cluster"),
     (Kind::FollowersDown, "followers-down"),
+    (Kind::Vanish, "vanish"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -192,6 +194,8 @@ pub enum Kind {
     SecondCluster,
     /// All followers are down for longer than a lease lasts, while the leader stays.
     FollowersDown,
+    /// A member loses its link and its power again and again, so that its connections end without being closed.
+    Vanish,
 }
 
 impl fmt::Display for Kind {
@@ -214,7 +218,7 @@ impl FromStr for Kind {
 impl Kind {
     /// Returns the faults of `--faults mixed`. A change of this list changes the schedule of every seed.
     pub fn mixed() -> impl Iterator<Item = Self> {
-        KINDS.iter().map(|(kind, _)| *kind).filter(|kind| *kind != Self::FollowersDown)
+        KINDS.iter().map(|(kind, _)| *kind).filter(|kind| !matches!(kind, Self::FollowersDown | Self::Vanish))
     }
 
     /// Returns whether the fault sets up, observes and reverts a situation of its own. It begins in a recovered cluster, and runs alone.
@@ -242,7 +246,7 @@ impl Kind {
             | Self::NodeFullDisk
             | Self::NodeFullInodes
             | Self::NodeClock => Some(Target::Node),
-            Self::Restore | Self::DeadWebhook | Self::SecondCluster => Some(Target::Random),
+            Self::Restore | Self::Vanish | Self::DeadWebhook | Self::SecondCluster => Some(Target::Random),
             Self::Provision | Self::WitnessAhead | Self::FollowersDown => Some(Target::Leader),
             _ => self.is_scenario().then_some(Target::Node),
         }

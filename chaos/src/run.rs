@@ -35,7 +35,8 @@ pub struct RunArgs {
     /// The components that the test cluster runs. They also decide which workload the clients run.
     #[arg(long, value_enum, default_value_t = Level::Store)]
     pub level: Level,
-    /// The faults to inject: names separated by commas, or `mixed` for all that this machine can inject, except `followers-down`.
+    /// The faults to inject: names separated by commas, in which `mixed` stands for all that this machine can inject, except
+    /// `followers-down` and `vanish`.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "mixed")]
     pub faults: Vec<String>,
     /// At the level `operations`, perform these procedures in this order, instead of random procedures for the duration of --minutes.
@@ -235,20 +236,16 @@ impl RunArgs {
 
     /// Returns the requested faults that this machine can inject, and the reasons why it cannot inject the others.
     fn kinds(&self, has: Needs) -> Result<(Vec<Kind>, Vec<String>)> {
-        let mixed = self.faults == ["mixed"];
-        let wanted: Vec<Kind> = if !mixed {
-            self.faults.iter().map(|name| name.parse()).collect::<Result<_>>()?
-        } else if self.is_upgrade() || self.level == Level::Operations {
-            Vec::new()
-        } else {
-            Kind::mixed().collect()
-        };
+        let named = self.faults.iter().filter(|name| *name != "mixed").map(|name| name.parse());
+        let named: Vec<Kind> = named.collect::<Result<_>>()?;
+        let is_mixed = named.len() < self.faults.len() && !self.is_upgrade() && self.level != Level::Operations;
+        let wanted = Kind::mixed().filter(|kind| is_mixed && !named.contains(kind)).chain(named.iter().copied());
         let mut kinds = Vec::new();
         let mut left_out = Vec::new();
         for kind in wanted {
             match kind.missing(has) {
                 None => kinds.push(kind),
-                Some(why) if mixed => left_out.push(format!("{kind}: {why}")),
+                Some(why) if !named.contains(&kind) => left_out.push(format!("{kind}: {why}")),
                 Some(why) => bail!("{kind}: {why}"),
             }
         }

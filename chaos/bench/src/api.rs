@@ -28,7 +28,7 @@ pub struct ApiArgs {
     /// the first.
     #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
     pub start: Vec<Start>,
-    /// The number of masters to start. The benchmark's clients are spread over them. Only Xebec can have more than one.
+    /// The number of masters to start. The benchmark's clients are spread over them.
     #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub masters: u8,
     /// The number of times that each server of --start is started and measured.

@@ -27,7 +27,7 @@ pub struct Servers {
     /// A binary of Xebec, or `scripts/upstream-server.sh`, that is started for each run. May be repeated.
     #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
     pub start: Vec<Start>,
-    /// The number of masters to start. Only Xebec can have more than one.
+    /// The number of masters to start.
     #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub masters: u8,
     /// The folder for the data and logs of the started servers. Use a real disk on which fsync is not disabled.

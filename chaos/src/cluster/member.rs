@@ -74,6 +74,10 @@ impl Member {
         Ok(())
     }
 
+    pub fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(Process::pid)
+    }
+
     /// Sends a signal to the member's process. Does nothing if the process has exited, or was killed by another fault.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         self.process.iter().try_for_each(|one| one.send(signal))

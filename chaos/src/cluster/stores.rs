@@ -7,7 +7,7 @@ use xebec_proto::etcdserverpb as pb;
 use super::{Cluster, START_LIMIT, ask};
 
 const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
+pub const PEER_PORT: u16 = 2380;
 
 impl Cluster {
     /// Returns the members' client URLs for the etcd API.

@@ -12,7 +12,7 @@ impl Cluster {
         0..self.members.len() - usize::from(self.setting.witness)
     }
 
-    pub(super) fn is_witness(&self, number: usize) -> bool {
+    pub fn is_witness(&self, number: usize) -> bool {
         !self.serving().contains(&number)
     }
 

@@ -12,7 +12,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, followers, hogs, on_node, partial, stalls, surroundings, symptoms, witness};
+use super::{
+    Kind, Step, Strike, Target, followers, hogs, on_node, partial, stalls, surroundings, symptoms, vanish, witness,
+};
 use crate::cluster::{Cluster, Level, ask};
 use crate::history::{Exhaustion, Recovery};
 use crate::observe::{FaultRecord, Observed};
@@ -62,6 +64,7 @@ impl Kind {
             | Self::Bridge
             | Self::Flap
             | Self::Loss
+            | Self::Vanish
             | Self::SecondCluster => (has.links, "needs network namespaces (root)"),
             Self::WitnessAhead => (has.witness, "needs a witness (--witness)"),
             Self::Delay => (has.delay, "needs network namespaces and TUN devices (root)"),
@@ -246,6 +249,7 @@ impl Nemesis {
             Kind::Restore => restore(cluster, targets[0], until).await,
             Kind::WitnessAhead => witness::leave_ahead(cluster, strike.random).await,
             Kind::FollowersDown => followers::take_down(cluster, targets[0], strike.random).await,
+            Kind::Vanish => vanish::strike(cluster, targets[0]).await,
             Kind::Members => replace(cluster, targets[0]).await,
             Kind::RollingRestart => rolling_restart(cluster).await,
             Kind::Flap => flap(cluster, targets, until, drops).await,

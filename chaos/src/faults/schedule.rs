@@ -79,6 +79,7 @@ fn changes_processes(kind: Kind) -> bool {
             | Kind::Restore
             | Kind::WitnessAhead
             | Kind::FollowersDown
+            | Kind::Vanish
     ) || kind.is_scenario()
 }
 
