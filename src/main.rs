@@ -4,6 +4,7 @@ mod allocator;
 mod blocked_workers;
 mod cli;
 mod commands;
+mod listeners;
 mod logging;
 mod nss;
 mod panics;

@@ -30,7 +30,7 @@ pub(crate) async fn keep(
         match publish(client, reader, config).await {
             // Another master has just created the ConfigMap, or there is no quorum for the moment.
             Err(status) if ![409, 503, 504].contains(&status.code) => return Err(status),
-            _ => tokio::time::sleep(PERIOD).await,
+            _ => health::tick(PERIOD).await,
         }
     }
 }

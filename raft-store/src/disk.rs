@@ -308,6 +308,11 @@ impl Disk {
         (unfinished > limits::DISK_HUNG_AFTER && !self.is_waiting()).then_some(unfinished)
     }
 
+    /// Returns whether a write does not finish, because the disk hangs or is full.
+    pub fn is_stuck(&self) -> bool {
+        self.is_waiting() || self.hung().is_some()
+    }
+
     pub fn is_waiting(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }

@@ -1,5 +1,6 @@
 //! A member's view of the health of all members: the facts from which a program decides whether the cluster can lose a member now.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,13 +16,20 @@ pub struct Health {
     pub election_timeout: Duration,
 }
 
-/// The health of one member. For a member of version 0.3, only `responds` and `round_trip` are known.
+/// The health of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberHealth {
     pub id: u64,
     /// Whether the member responded to the last probe, or to a heartbeat since. If not, the other fields hold their last known values.
     pub responds: bool,
+    /// The other members that this member cannot call. It is `None` if that is not known: the member runs version 0.6 or older, or names a
+    /// member that has only just returned.
+    pub cannot_reach: Option<BTreeSet<u64>>,
+    /// Whether the member has sent a response that does not parse. It gets no replication.
+    pub is_incompatible: bool,
+    /// Whether the member's disk is nearly full. It votes, but stops the cluster's writes once they need it.
+    pub is_disk_low: bool,
     /// The round-trip time to the member, or `None` for the local member and for one that has never responded.
     pub round_trip: Option<Duration>,
     /// The number of entries of the leader's log that the member has not applied.
@@ -50,11 +58,39 @@ impl MemberHealth {
     /// Removals of members, the choice of the next leader, repairs and the cluster's redundancy all go by this.
     pub fn is_useful(&self) -> bool {
         self.responds
+            && !self.is_incompatible
             && !self.damaged
             && !self.is_repairing()
             && self.disk_hung.is_none()
             && self.missing_bytes == 0
             && self.lag < crate::limits::MAX_LAG
+    }
+
+    fn reaches(&self, other: &Self) -> bool {
+        self.cannot_reach.as_ref().is_none_or(|ids| !ids.contains(&other.id))
+    }
+
+    /// Returns the size of the largest group of these `members` that all have disk space and reach each other. The cluster can count on no
+    /// more of them: whichever of the group fail, the others go on together.
+    pub fn largest_group(members: &[&Self]) -> usize {
+        let without = |id| {
+            let others = Vec::from_iter(members.iter().copied().filter(|member| member.id != id));
+            Self::largest_group(&others)
+        };
+        if let Some(low) = members.iter().find(|member| member.is_disk_low) {
+            return without(low.id);
+        }
+        let mut pairs = members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
+        match pairs.find(|(one, other)| !one.reaches(other)) {
+            Some((one, other)) => without(one.id).max(without(other.id)),
+            None => members.len(),
+        }
+    }
+
+    /// Returns whether a group of `size` of these `members` exists only with the member `id`.
+    pub fn is_needed(members: &[&Self], id: u64, size: usize) -> bool {
+        let others = Vec::from_iter(members.iter().copied().filter(|member| member.id != id));
+        Self::largest_group(members) >= size && Self::largest_group(&others) < size
     }
 
     /// Returns whether the member is waiting for a repair or being repaired. Meanwhile it neither serves nor votes.

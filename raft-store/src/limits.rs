@@ -139,6 +139,8 @@ pub const PEER_HANDSHAKES: usize = 16;
 pub const PEER_APPENDS: usize = 64;
 /// How long a commit notification to a follower may be delayed if no client is waiting for it. The next entries usually carry it.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
+/// The time between two requests with entries below which the log counts as busy, so that commit notifications are delayed.
+pub(crate) const BUSY_LOG_GAP: Duration = Duration::from_millis(3);
 /// The maximum size of the entries in one append request, in bytes. A request always carries at least one entry.
 pub const PEER_APPEND_BYTES: usize = 1024 * 1024;
 
@@ -205,6 +207,8 @@ pub const SNAPSHOT_BLOCK_BYTES: usize = 128 * 1024;
 pub const SNAPSHOT_BLOCKS_AHEAD: usize = 4;
 /// How long the log entries after a snapshot are protected from purging while the transfer of that snapshot makes no progress.
 pub const SNAPSHOT_HOLDS_LOG: Duration = Duration::from_secs(600);
+/// How long a snapshot and the log entries after it are kept for a transfer that was interrupted, so that it can resume.
+pub(crate) const SNAPSHOT_AWAITS_RESUMPTION: Duration = Duration::from_secs(60);
 /// The free disk space in bytes that a leader needs in order to keep its log for a member that is catching up.
 pub(crate) const LOG_HELD_ABOVE_BYTES: u64 = 2 * DISK_RESERVE_BYTES;
 /// The size in bytes of the batches of rows in which a database is built from a snapshot.
@@ -250,6 +254,9 @@ pub const ROUND_TRIP_SAMPLES: usize = 3;
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The lag at which a member no longer counts as useful: a request that had to wait for a member this far behind would time out.
 pub const MAX_LAG: Duration = Duration::from_secs(10);
+/// How long after a member's return the others may still report that they cannot reach it: a probe times out, the next one succeeds, and
+/// its result is fetched.
+pub(crate) const VIEWS_SETTLE: Duration = PEER_RESPONSE_TIMEOUT.saturating_add(PROBE_INTERVAL.saturating_mul(2));
 /// How long the removal of a voter waits for the other voters to prove useful. Two probes prove it.
 pub(crate) const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 /// How long a leader's entries may wait without any commit before it transfers its leadership. A slow disk counts as hung much earlier.

@@ -26,7 +26,7 @@ use crate::planted::{Bug, planted};
 use crate::raft::query::RepairOrder;
 use crate::{OpenError, Repair, limits};
 pub use inspect::{Inspection, inspect};
-pub use waiting::{Contact, await_leader};
+pub use waiting::await_leader;
 
 const HISTORY: &str = "repairs.json";
 /// The extension of an empty file that marks old data as diverged from the cluster's. The file has the same base name as the directory into

@@ -61,7 +61,7 @@ use lessor::Lessor;
 pub use long_range::LongRange;
 use proposals::Proposals;
 use quota::Quota;
-use read_index::ReadIndex;
+use read_index::{Pace, ReadIndex};
 use response_budget::ResponseBudget;
 pub use response_budget::ResponsePermit;
 use to_leader::ToLeader;
@@ -78,6 +78,8 @@ pub struct Store {
     extra_txn_ops: usize,
     /// How long a write through this handle may be delayed so that it can share one fsync with other writes.
     max_delay: Duration,
+    /// When the leader confirms this handle's read indexes and renewals of leases.
+    pace: Pace,
     /// The version of the stored users and roles against which this handle's requests were authorized.
     auth_version: u64,
 }
@@ -308,6 +310,12 @@ impl Store {
         Store { max_delay, ..self.clone() }
     }
 
+    /// Returns a handle to the same member for periodic checks. Its [read indexes](Self::read_index) and
+    /// [renewals](Self::lease_keep_alive) are confirmed by the leader's next heartbeat, so they take longer and cost less.
+    pub fn unhurried(&self) -> Store {
+        Store { pace: Pace::WithHeartbeat, ..self.clone() }
+    }
+
     async fn propose(&self, command: Command) -> Result<Outcome, Error> {
         if request_size(&command).saturating_sub(self.extra_request_bytes) > self.inner.config.max_request_bytes {
             return Err(Error::RequestTooLarge);
@@ -320,7 +328,7 @@ impl Store {
     /// Returns a revision that is at least as new as every write acknowledged before the call, using Raft's ReadIndex. It waits until this
     /// member has applied that revision.
     pub async fn read_index(&self) -> Result<i64, Error> {
-        self.inner.read_index.wait().await?;
+        self.inner.read_index.at(self.pace).wait().await?;
         Ok(self.revision())
     }
 
@@ -496,5 +504,9 @@ impl Store {
 impl Store {
     pub(crate) fn raft(&self) -> openraft::Raft<crate::raft::TypeConfig, crate::raft::StateMachine> {
         self.inner.node.raft.clone()
+    }
+
+    pub(crate) fn view(&self) -> Arc<Applied> {
+        self.inner.view.load_full()
     }
 }

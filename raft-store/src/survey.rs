@@ -42,7 +42,7 @@ pub async fn survey(network: &dyn PeerNetwork, url: &str, limit: Duration) -> Op
         let hello = Hello::to_member(LocalMember { cluster: info.cluster, member: OUTSIDER, incarnation: 0 }, *id, 0);
         let (stream, runtime) = (network.dial(url).await.ok()?, tokio::runtime::Handle::current());
         let connection = Connection::open(stream, &hello, &runtime, limit, PeerMetrics::default()).await.ok()?;
-        let report: Report = Query::Report.ask(&connection, limit).await.ok()??;
+        let report: Report = Query::Report.ask(&connection, limit).await.ok()?;
         if !report.stalled {
             found.committed = Some(report.committed);
             found.leads_quorum = connection.start(Kind::ReadIndex, Bytes::new()).ok()?.await.is_ok();

@@ -34,6 +34,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     node::serve_healthz(args.agent.kubelet.healthz_port, health.clone(), shutdown.clone()).await?;
     let digest = Service::AGENT.settings_digest(args.config.as_deref());
     let _socket = health_socket::serve(&args.data_dir, &node_name, digest, None, Some(health.clone()));
+    let _listeners = crate::listeners::report(&health);
     let (_used, enrolled) = tokio::select! {
         enrolled = enroll(&args, node_name.clone(), token, &health) => enrolled?,
         () = signals.received() => return Ok(()),

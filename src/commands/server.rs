@@ -85,6 +85,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let node = (!args.disable_agent).then(|| node_health.clone());
     let digest = Service::SERVER.settings_digest(args.config.as_deref());
     let _socket = health_socket::serve(&args.data_dir, &name, digest, Some(health.clone()), node);
+    let _listeners = crate::listeners::report(&health);
     let disk = DataDisk::new(Service::SERVER, args.config.as_deref(), &args.data_dir);
     if !args.cluster_reset {
         tokio::select! {
@@ -356,7 +357,7 @@ async fn start_serving(
         server: server.to_owned(),
     };
     let mut extensions = extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
-    let history = journal::prepare(args, &store, &versions, &mut extensions);
+    let history = journal::prepare(args, &store, &mut extensions);
     let issuer = pre_shared::prepare(&keys, &args.master_options(), &mut extensions).await?;
     keys.publish().await?;
     let embedded = Arc::new(EmbeddedStore::new(store.clone(), versions));

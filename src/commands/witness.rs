@@ -35,6 +35,7 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
     quorum.pending("this witness is starting");
     let digest = Service::WITNESS.settings_digest(args.config.as_deref());
     let _socket = health_socket::serve(&args.data_dir, &name, digest, Some(health.clone()), None);
+    let _listeners = crate::listeners::report(&health);
     let open = async {
         let disk = DataDisk::new(Service::WITNESS, args.config.as_deref(), &args.data_dir);
         disk.wait(&health).await;

@@ -21,7 +21,7 @@ use api_machinery::{PartialObject, Status};
 use futures::StreamExt;
 use health::Check;
 use serde_json::Value;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::Config;
 use chart::Charts;
@@ -106,7 +106,7 @@ async fn feed(helm: &HelmConfig, client: &Client, queue: &WorkQueue<Key>, charts
                     }
                 }
             }
-            sleep(SEARCH_PERIOD).await;
+            health::tick(SEARCH_PERIOD).await;
         };
         let _ = timeout(RESYNC, follow).await;
     }

@@ -57,7 +57,7 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
                 check.fail(format!("cannot read {}: {error}", config.folder.display()));
             }
         }
-        tokio::time::sleep(SCAN_INTERVAL).await;
+        health::tick(SCAN_INTERVAL).await;
     }
 }
 

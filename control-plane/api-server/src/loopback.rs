@@ -75,6 +75,10 @@ fn agent(user: &str) -> HeaderValue {
 
 #[dyn_async]
 impl Backend for Loopback {
+    fn commits(&self) -> bool {
+        self.core().is_ok_and(|core| core.store.commits())
+    }
+
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
         let mut headers = HeaderMap::new();

@@ -95,6 +95,11 @@ pub trait Backend: Send + Sync + 'static {
     /// client would have received.
     async fn call(&self, call: Call) -> Result<Bytes, Status>;
 
+    /// Returns whether the store behind the API would commit the renewal of a Lease now.
+    fn commits(&self) -> bool {
+        true
+    }
+
     /// Watches a resource: the stream yields all existing objects, and then every change. It performs no authorization, because it is meant
     /// for the trusted shared informers.
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status>;

@@ -120,7 +120,7 @@ impl<T: 'static> Reloadable<T> {
         let check = health.check(name, FIX);
         let (mut seen, mut last_error) = (None, None);
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            health::tick(POLL_INTERVAL).await;
             let (read, path) = (source.read, source.path.clone());
             let Ok(files) = tokio::task::spawn_blocking(move || read(&path)).await else {
                 continue;

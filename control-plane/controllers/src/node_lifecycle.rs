@@ -31,6 +31,7 @@ use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_ready, node_name};
 use health::{Heartbeats, NodeHealth, ready_status, silence, status_beat};
+use running_clock::RunningClock;
 use taints::{Eviction, with_taints};
 use zone_states::ZoneStates;
 
@@ -52,7 +53,8 @@ pub(crate) fn pods_by_node(context: &Context) -> Informer<Pod> {
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let leases = context.informers.in_namespace::<Lease>(LEASE_NAMESPACE);
-    let heartbeats = Arc::new(Heartbeats::default());
+    let backend = context.client.backend().clone();
+    let heartbeats = Arc::new(Heartbeats::new(RunningClock::new(move || backend.commits())));
     let timed = heartbeats.clone();
     context.keep_running("heartbeat-clock", move || {
         let timed = timed.clone();
@@ -156,7 +158,7 @@ impl Controller for NodeLifecycle {
             Some("True") => time_left,
             _ => time_left.min(MONITOR_PERIOD),
         };
-        self.queue.add_after(key.clone(), next);
+        self.queue.add_after(key.clone(), self.heartbeats.clock.delay_for(next));
         self.mark(key, &node, now).await?;
         self.label(&node).await?;
         marked

@@ -269,6 +269,9 @@ pub struct Plan {
     pub more_changes: Vec<Change>,
     pub steps: Vec<Step>,
     pub warnings: Vec<String>,
+    /// Whether the journal lacks some of the objects that a deletion has removed, so that the undo cannot restore them.
+    #[serde(default)]
+    pub incomplete: bool,
     /// Whether a conflict keeps the undo from running.
     pub blocked: bool,
 }

@@ -17,6 +17,8 @@ pub(crate) struct Index {
     watch: Box<dyn StoreWatch>,
     /// The store revision up to which the journal's changes have been read from `watch` and added to the index.
     revision: Revision,
+    /// The size with which all entries count against the journal's limit.
+    pub bytes: u64,
 }
 
 /// A journal entry's key suffix, stored as the two numbers that [`journal::Entry::new_suffix`] formats. The numbers need only a third of
@@ -49,6 +51,10 @@ struct Summary {
 }
 
 impl Summary {
+    fn weight(&self) -> u64 {
+        ENTRY_BYTES + u64::from(self.states_bytes)
+    }
+
     fn decode(stored: &StoreEntry) -> Option<Self> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -77,7 +83,7 @@ impl Index {
     pub async fn load(store: &dyn Store) -> Result<Self, Status> {
         let revision = store.read_index().await.map_err(from_store)?;
         let watch = store.watch(journal::all_entries(), revision + 1).await;
-        let mut index = Self { scopes: BTreeMap::new(), watch: watch.map_err(from_store)?, revision };
+        let mut index = Self { scopes: BTreeMap::new(), watch: watch.map_err(from_store)?, revision, bytes: 0 };
         let mut scan = Scan::new(store, &[]);
         while let Some(page) = scan.next_newest().await? {
             for stored in &page {
@@ -107,10 +113,12 @@ impl Index {
             return;
         };
         let entries = self.scopes.entry(scope.into()).or_default();
-        match summary {
+        self.bytes += summary.as_ref().map_or(0, Summary::weight);
+        let former = match summary {
             Some(summary) => entries.insert(suffix, summary),
             None => entries.remove(&suffix),
         };
+        self.bytes -= former.as_ref().map_or(0, Summary::weight);
         if entries.is_empty() {
             self.scopes.remove(scope);
         }
@@ -123,8 +131,7 @@ impl Index {
         let is_expired = |suffix: &Suffix| suffix.microsecond < oldest;
         let weigh = |entries: &BTreeMap<Suffix, Summary>| {
             let kept = entries.iter().filter(|(suffix, _)| !is_expired(suffix));
-            kept.map(|(_, entry)| Weighed { id: entry.id, bytes: ENTRY_BYTES + u64::from(entry.states_bytes) })
-                .collect()
+            kept.map(|(_, entry)| Weighed { id: entry.id, bytes: entry.weight() }).collect()
         };
         let dropped = excess(self.scopes.values().map(weigh).collect(), limit);
         let mut keys = Vec::new();
@@ -217,6 +224,8 @@ mod tests {
                         None => Index::load(&store).await.unwrap(),
                     };
                     current.follow(store.read_index().await.unwrap()).await.unwrap();
+                    let all = Scan::new(&store, &[]).collect(|_| true).await.unwrap();
+                    assert_eq!(current.bytes, all.iter().map(Entry::weight).sum::<u64>());
                     let mut keys = current.keys_to_delete(limit, Some(time(oldest)));
                     keys.sort();
                     assert_eq!(keys, by_scan(&store, limit, time(oldest)).await);

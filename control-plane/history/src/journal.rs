@@ -30,13 +30,11 @@ pub(crate) const VOLUMES: (&str, &str) = ("", "persistentvolumes");
 pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
 /// The fixed number of bytes that each journal entry counts towards the journal's size, in addition to the size of its object. It bounds
-/// the number of entries that remain after a trim, and so the cost of a scan. Until the next trim, each master can add up to 50% more
-/// entries, if all of them are as small as possible.
+/// the number of entries that remain after a trim, and so the cost of a scan.
 pub(crate) const ENTRY_BYTES: u64 = 4096;
 const PAGE_ENTRIES: usize = 4000;
-/// The number of journal entries that are deleted per transaction. Each entry takes two operations, so a transaction stays within etcd's
-/// limit of 128 operations.
-const DELETIONS_PER_TXN: usize = 64;
+/// The number of journal entries that are deleted per transaction. A trim takes turns with all writers, each of whom adds one.
+const DELETIONS_PER_TXN: usize = 1024;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -53,27 +53,26 @@ pub struct Limits {
 pub enum Pause {
     #[error("the journal is turned off by --history-retention 0")]
     Off,
-    #[error("{0}")]
-    OlderMaster(String),
+    #[error("changes arrive faster than the journal drops its old ones")]
+    Oversized,
     #[error("the datastore is close to its quota, or its disk is nearly full")]
     LowSpace,
 }
 
 /// How much space is left in the store's quota and on its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
     Enough,
     /// The store is low on space, so the change journal stops growing. The store's next compaction may free enough.
     Scarce,
-    /// The store's free space is almost exhausted, so entries are deleted from the change journal to free space.
+    /// The store's free space is almost exhausted, so entries are deleted from the change journal if that lasts.
     Critical,
 }
 
 /// What the journal needs to know of the master on which it runs.
 pub trait Master: Send + Sync + 'static {
-    /// Returns the reason why changes must not be recorded in the history journal right now, or `None` if they may be. It is called before
-    /// each journal entry, so it must be cheap.
-    fn pause(&self) -> Option<Pause>;
+    /// Returns whether the store rejects writes for lack of space. It is called before each journal entry, so it must be cheap.
+    fn is_out_of_space(&self) -> bool;
 
     /// Returns whether the space left in the store's quota and on its disk is enough, scarce or critical. It is called every few seconds,
     /// and whenever the change journal has grown by a large amount.
@@ -88,7 +87,9 @@ pub struct History {
     master: Box<dyn Master>,
     host: OnceLock<Arc<dyn Host>>,
     is_space_scarce: AtomicBool,
-    /// The bytes that this master has added since it last trimmed the journal.
+    /// The size of the journal when this master last measured it.
+    measured: AtomicU64,
+    /// The size of the entries that this master has added since.
     added: AtomicU64,
     grown: Notify,
 }
@@ -100,6 +101,7 @@ impl History {
             is_space_scarce: (master.space() != Space::Enough).into(),
             master: Box::new(master),
             host: OnceLock::new(),
+            measured: AtomicU64::default(),
             added: AtomicU64::default(),
             grown: Notify::new(),
         })
@@ -112,10 +114,19 @@ impl History {
     fn pause(&self) -> Option<Pause> {
         if self.limits.age.is_zero() {
             Some(Pause::Off)
-        } else if self.is_space_scarce.load(Ordering::Relaxed) {
+        } else if self.is_space_scarce.load(Ordering::Relaxed) || self.master.is_out_of_space() {
             Some(Pause::LowSpace)
         } else {
-            self.master.pause()
+            self.is_oversized().then_some(Pause::Oversized)
+        }
+    }
+
+    /// Returns whether the journal may take an entry for `write`. An oversized one still takes those of the controllers, whose pace trims
+    /// keep up with: an undo could not tell that the middle of a cascade is missing.
+    fn accepts(&self, write: &Write<'_>) -> bool {
+        match self.pause() {
+            Some(Pause::Oversized) => write.origin.remote.is_none(),
+            pause => pause.is_none(),
         }
     }
 }
@@ -132,11 +143,11 @@ impl Extension for History {
 
     fn records(&self, write: &Write<'_>) -> bool {
         // `before` and `after` may be in different versions here, so they cannot be compared.
-        self.pause().is_none() && !record::is_routine(write)
+        self.accepts(write) && !record::is_routine(write)
     }
 
     fn record(&self, write: &Write<'_>) -> Vec<Op> {
-        let Some(action) = record::action(write).filter(|_| self.pause().is_none()) else {
+        let Some(action) = record::action(write).filter(|_| self.accepts(write)) else {
             return Vec::new();
         };
         let states = states::encode(action, write.before, write.after);
@@ -144,7 +155,7 @@ impl Extension for History {
             return Vec::new();
         };
         let rows = journal::rows(&entry, states);
-        self.count_added(rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());
+        self.count_added(entry.weight());
         let put = |(key, value)| Op::Put { key, value, lease: 0 };
         rows.into_iter().map(put).collect()
     }

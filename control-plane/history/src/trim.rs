@@ -1,34 +1,42 @@
-//! Keeps the journal within its size and age limits. Each master trims the journal to its size limit whenever it has added a fixed fraction
-//! of that limit. Only the leader deletes entries because of their age.
+//! Keeps the journal within its size and age limits. Each master measures the journal whenever it has added a fixed fraction of the size
+//! limit, and then trims it. It goes on measuring during a trim, and records nothing while the journal is oversized. Only the leader deletes
+//! entries because of their age.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api_machinery::{Status, Timestamp};
 use api_server::from_store;
+use bytes::Bytes;
 use health::{Check, ClockSteps};
+use tokio::sync::{Mutex, watch};
 
 use crate::index::Index;
 use crate::{History, Pause, Space, journal};
 
-const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest time between two measurements, and that while nothing is recorded.
+const INTERVAL: Duration = Duration::from_secs(5);
+const PAUSED_INTERVAL: Duration = Duration::from_millis(250);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The time after a start of the master or a jump of its clock during which no entry of the change journal expires, because the clock may
 /// be wrong.
 const CLOCK_DISTRUST: Duration = Duration::from_secs(3600);
-/// The divisor that is applied to the journal's size limit. A master trims the journal each time it has added `limit / FRACTION` bytes.
-/// While disk space is critically low, the whole journal is also shrunk to `limit / FRACTION` bytes.
+/// How long space must be critical before the journal is shrunk. A compaction of old revisions comes first.
+const CRITICAL_FOR: Duration = Duration::from_secs(15);
+/// The divisor that is applied to the journal's size limit. A master measures the journal each time it has added `limit / FRACTION` bytes.
+/// While space stays critical, the whole journal is also shrunk to `limit / FRACTION` bytes.
 const FRACTION: u64 = 16;
+const OVERSIZED_FIX: &str = "slow down the clients that write most, which `xebec history -A` shows";
+
+/// The index of the journal. It is loaded when it is first needed, and again after it has failed.
+type SharedIndex = Mutex<Option<Index>>;
 
 impl History {
-    /// Adds the size of a newly recorded change to the byte count that triggers the next trim of the journal.
-    ///
-    /// `bytes` is the change's actual size in the store. The size with which the change counts against the journal's limit is not used
-    /// here. That size can be several times larger, and would cause several times as many trims.
+    /// Counts the size of a newly recorded change.
     pub(crate) fn count_added(&self, bytes: u64) {
         let (before, step) = (self.added.fetch_add(bytes, Ordering::Relaxed), self.step());
         if before / step < (before + bytes) / step {
-            // A large deletion could fill the quota during one trim, and trimming frees nothing until a compaction.
+            // A large deletion could fill the quota before the next measurement.
             self.measure_space();
             self.grown.notify_one();
         }
@@ -38,79 +46,135 @@ impl History {
         (self.limits.bytes / FRACTION).max(1)
     }
 
+    /// Returns whether the journal is half over its limit. The other half is for what other masters add until they notice.
+    pub(crate) fn is_oversized(&self) -> bool {
+        let bytes = self.measured.load(Ordering::Relaxed) + self.added.load(Ordering::Relaxed);
+        bytes.saturating_sub(self.limits.bytes) > self.limits.bytes / 2
+    }
+
     fn measure_space(&self) -> Space {
         let left = self.master.space();
         self.is_space_scarce.store(left != Space::Enough, Ordering::Relaxed);
         left
     }
 
-    fn has_grown(&self) -> bool {
-        self.added.load(Ordering::Relaxed) >= self.step()
+    /// Keeps the journal within its limits until the future is dropped. The API server must have started. `check` fails while the journal
+    /// is turned on but records nothing.
+    pub async fn maintain(&self, check: &Check) {
+        let (index, (sender, limit)) = (SharedIndex::default(), watch::channel(self.limits.bytes));
+        tokio::join!(self.keep_measuring(&index, check, sender), self.keep_trimming(&index, limit));
     }
 
-    /// Keeps the journal within its limits until the future is dropped. The API server must have started. The `space` check fails while the
-    /// journal is paused for lack of space.
-    pub async fn maintain(&self, space: &Check) {
+    /// Measures the journal and the store's space, and sends the size to which the journal must be trimmed after each measurement.
+    async fn keep_measuring(&self, index: &SharedIndex, check: &Check, limit: watch::Sender<u64>) {
+        let mut critical_since = None;
+        loop {
+            self.measure_size(&mut *index.lock().await).await;
+            let is_critical = self.measure_space() == Space::Critical;
+            critical_since = is_critical.then(|| critical_since.unwrap_or_else(Instant::now));
+            let shrinks = critical_since.is_some_and(|since| since.elapsed() >= CRITICAL_FOR);
+            limit.send_replace(self.limits.bytes / if shrinks { FRACTION } else { 1 });
+            let pause = self.pause().filter(|pause| !matches!(pause, Pause::Off));
+            match &pause {
+                Some(why @ Pause::Oversized) => {
+                    check.fail_with_fix(format_args!("changes are not recorded: {why}"), OVERSIZED_FIX)
+                }
+                Some(why) => check.fail(format_args!("changes are not recorded: {why}")),
+                None => check.pass(),
+            }
+            let interval = if pause.is_some() { PAUSED_INTERVAL } else { INTERVAL };
+            let _ = tokio::time::timeout(interval, self.grown.notified()).await;
+        }
+    }
+
+    /// Advances the index to the store's applied revision, which also keeps it ahead of the store's compaction.
+    async fn measure_size(&self, index: &mut Option<Index>) {
+        let Some(current) = index else { return };
+        let added = self.added.load(Ordering::Relaxed);
+        if current.follow(self.host().store().applied()).await.is_ok() {
+            self.measured.store(current.bytes, Ordering::Relaxed);
+            self.added.fetch_sub(added, Ordering::Relaxed);
+        } else {
+            *index = None;
+        }
+    }
+
+    /// Deletes entries whenever a measurement calls for it, or their expiry is due.
+    async fn keep_trimming(&self, index: &SharedIndex, mut limits: watch::Receiver<u64>) {
         let is_off = self.limits.age.is_zero();
         let expiry_interval = if is_off { EXPIRY_INTERVAL } else { EXPIRY_INTERVAL.min(self.limits.age) };
         let distrust = CLOCK_DISTRUST.min(self.limits.age);
         let (mut clock, mut next_expiry) = (ClockSteps::new(), Instant::now() + distrust);
-        let (mut trimmed_to, mut index) = (u64::MAX, None);
-        loop {
-            self.follow(&mut index).await;
-            let left = self.measure_space();
-            if left != Space::Enough && !is_off {
-                space.fail(format_args!("changes are not recorded: {}", Pause::LowSpace))
-            } else {
-                space.pass()
-            }
+        while limits.changed().await.is_ok() {
             if std::mem::take(&mut clock).has_stepped() {
                 next_expiry = Instant::now() + distrust;
             }
             let expires = self.master.is_leader() && next_expiry <= Instant::now();
-            let limit = match (is_off && expires, left == Space::Critical) {
-                (true, _) => 0,
-                (false, true) => self.limits.bytes / FRACTION,
-                (false, false) => self.limits.bytes,
-            };
-            trimmed_to = trimmed_to.max(limit);
-            let has_grown = self.has_grown();
-            if expires || limit < trimmed_to || has_grown {
-                self.added.store(0, Ordering::Relaxed);
-                let oldest = Timestamp::now().checked_sub(self.limits.age).ok().filter(|_| expires);
-                trimmed_to = u64::MAX;
-                match self.trim(&mut index, limit, oldest).await {
-                    Ok(()) if expires => next_expiry = Instant::now() + expiry_interval,
-                    // Entries are counted before they are committed, so the next round looks again.
-                    Ok(()) if has_grown => {}
-                    Ok(()) => trimmed_to = limit,
-                    Err(status) => tracing::warn!(%status, "failed to trim the journal; retrying"),
-                }
+            let limit = if is_off && expires { 0 } else { *limits.borrow_and_update() };
+            // A trim visits every entry, so it waits until there is enough to delete.
+            let fits =
+                index.lock().await.as_ref().is_some_and(|index| index.bytes.saturating_sub(limit) <= limit / FRACTION);
+            if fits && !expires {
+                continue;
             }
-            let _ = tokio::time::timeout(SPACE_INTERVAL, self.grown.notified()).await;
+            let oldest = Timestamp::now().checked_sub(self.limits.age).ok().filter(|_| expires);
+            let trim = async { journal::delete(self.host().store(), self.excess(index, limit, oldest).await?).await };
+            match trim.await {
+                Ok(()) if expires => next_expiry = Instant::now() + expiry_interval,
+                Ok(()) => {}
+                Err(status) => tracing::warn!(%status, "failed to trim the journal; retrying"),
+            }
         }
     }
 
-    /// Deletes the history entries that exceed the history's size `limit`, and those that are older than `oldest`. If `index` is `None`,
-    /// the index of the entries is loaded from the store first.
-    async fn trim(&self, index: &mut Option<Index>, limit: u64, oldest: Option<Timestamp>) -> Result<(), Status> {
+    /// Returns the keys of the entries that exceed the size `limit`, and of those that are older than `oldest`.
+    async fn excess(
+        &self,
+        index: &SharedIndex,
+        limit: u64,
+        oldest: Option<Timestamp>,
+    ) -> Result<Vec<[Bytes; 2]>, Status> {
         let store = self.host().store();
-        let mut current = match index.take() {
-            Some(index) => index,
-            None => Index::load(store).await?,
+        let loaded = if index.lock().await.is_none() { Some(Index::load(store).await?) } else { None };
+        let newest = store.read_index().await.map_err(from_store)?;
+        let mut index = index.lock().await;
+        let Some(mut current) = index.take().or(loaded) else {
+            return Ok(Vec::new());
         };
-        current.follow(store.read_index().await.map_err(from_store)?).await?;
-        let keys = index.insert(current).keys_to_delete(limit, oldest);
-        journal::delete(store, keys).await
+        current.follow(newest).await?;
+        Ok(index.insert(current).keys_to_delete(limit, oldest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Limits, Master};
+
+    struct Roomy;
+
+    impl Master for Roomy {
+        fn is_out_of_space(&self) -> bool {
+            false
+        }
+
+        fn space(&self) -> Space {
+            Space::Enough
+        }
+
+        fn is_leader(&self) -> bool {
+            true
+        }
     }
 
-    /// Advances the journal's index to the store's applied revision, so that it stays ahead of the store's compaction. Sets `index` to
-    /// `None` if it has fallen behind the compaction.
-    async fn follow(&self, index: &mut Option<Index>) {
-        let Some(current) = index else { return };
-        let applied = *self.host().store().applied().borrow();
-        if current.follow(applied).await.is_err() {
-            *index = None;
-        }
+    /// history.md: "half over its size".
+    #[test]
+    fn recording_pauses_while_no_trim_keeps_the_journal_near_its_limit() {
+        let history = History::new(Limits { age: EXPIRY_INTERVAL, bytes: 1000 }, Roomy);
+        history.measured.store(1000, Ordering::Relaxed);
+        history.count_added(500);
+        assert!(history.pause().is_none());
+        history.count_added(1);
+        assert!(matches!(history.pause(), Some(Pause::Oversized)));
     }
 }

@@ -134,6 +134,7 @@ impl<'a> Undo<'a> {
         }
         changes.sort_by_key(|(entry, _)| entry.change.id);
         let (targets, is_incomplete) = targets::of(&changes, &related);
+        request.is_incomplete = is_incomplete;
         if is_incomplete {
             let warning = "the journal holds only a part of this deletion; a backup has the rest";
             request.warnings.push(warning.to_owned());
@@ -239,6 +240,7 @@ impl<'a> Undo<'a> {
             more_changes: others.iter().map(|entry| entry.change.clone()).collect(),
             steps,
             warnings,
+            incomplete: self.request.is_incomplete,
             blocked,
         })
     }

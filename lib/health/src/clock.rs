@@ -30,7 +30,7 @@ impl ClockSteps {
     /// lost.
     pub async fn next(&mut self) {
         while !self.advance(Self::new()) {
-            tokio::time::sleep(POLL).await;
+            crate::tick(POLL).await;
         }
     }
 

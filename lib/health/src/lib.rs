@@ -13,6 +13,7 @@ mod last_failure;
 mod probe;
 mod problem;
 mod supervise;
+mod tick;
 mod wording;
 
 pub use backoff::Backoff;
@@ -21,4 +22,5 @@ pub use clock::ClockSteps;
 pub use failure_streak::FailureStreak;
 pub use last_failure::LastFailure;
 pub use problem::{NODE_CONDITION, Problem};
+pub use tick::tick;
 pub use wording::{describe, describe_chain, without_debug_text};

@@ -1,18 +1,25 @@
 //! Accepts TCP connections that end when their peer has vanished.
 //!
 //! A peer that loses power or its link closes nothing. Without the kernel's keepalive, its connections would keep their slots at a
-//! listener for as long as the process runs.
+//! listener for as long as the process runs. A listener that is full all the same says so.
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 /// How long a connection is silent before the first probe, and between probes. As in Go, the ninth unanswered one ends it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 const PROBES: u32 = 9;
+/// How long a listener waits for one of its connections to end before it counts as full.
+const FULL_AFTER: Duration = Duration::from_secs(1);
+
+static FULL: LazyLock<watch::Sender<Vec<String>>> = LazyLock::new(watch::Sender::default);
 
 /// Accepts the next connection, which ends 150 s after an idle peer has vanished. A peer that only pauses its reading keeps it.
 ///
@@ -38,6 +45,36 @@ pub async fn tcp_with_user_timeout(listener: &TcpListener, limit: Duration) -> i
     Ok((stream, peer))
 }
 
+/// Returns the name by which a message calls `listener`.
+pub fn name_of(listener: &TcpListener) -> String {
+    listener.local_addr().map_or_else(|_| "a port".to_owned(), |address| format!("the port {}", address.port()))
+}
+
+/// Waits for `slot`, a free place among the connections of the listener with this `name`. If that lasts, the listener is logged, and is one
+/// of the [`full_listeners`] meanwhile.
+pub async fn wait_for_slot<T>(name: &str, slot: impl Future<Output = T>) -> T {
+    struct Full<'a>(&'a str);
+    impl Drop for Full<'_> {
+        fn drop(&mut self) {
+            FULL.send_modify(|names| names.retain(|name| name != self.0));
+        }
+    }
+
+    let mut slot = pin!(slot);
+    if let Ok(slot) = tokio::time::timeout(FULL_AFTER, &mut slot).await {
+        return slot;
+    }
+    tracing::warn!("{name} has too many connections: new ones wait until one ends");
+    FULL.send_modify(|names| names.push(name.to_owned()));
+    let _full = Full(name);
+    slot.await
+}
+
+/// Returns a receiver of the names of this process's listeners that are full.
+pub fn full_listeners() -> watch::Receiver<Vec<String>> {
+    FULL.subscribe()
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::AsyncWriteExt;
@@ -50,6 +87,18 @@ mod tests {
             if let Err(error) = stream.write_all(&[0; 1 << 16]).await {
                 return error;
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn listener_is_full_while_it_waits_long_for_a_slot() {
+        for (wait, expected) in [(FULL_AFTER / 2, false), (3 * FULL_AFTER, true)] {
+            let slot = async {
+                tokio::time::sleep(wait).await;
+                *full_listeners().borrow() == ["the port"]
+            };
+            assert_eq!(wait_for_slot("the port", slot).await, expected);
+            assert!(full_listeners().borrow().is_empty());
         }
     }
 

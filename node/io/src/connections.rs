@@ -98,8 +98,9 @@ where
 {
     let peers = Peers::default();
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let name = net_util::accept::name_of(&listener);
     loop {
-        let Ok(permit) = permits.clone().acquire_owned().await else {
+        let Ok(permit) = net_util::accept::wait_for_slot(&name, permits.clone().acquire_owned()).await else {
             return;
         };
         let accepted = tokio::select! {

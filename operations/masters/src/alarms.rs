@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use raft_store::{Alarm, AlarmKind, Store};
-use tokio::time::sleep;
 
-/// The interval at which the store's alarms are checked. While the storage quota is used up, each check also compacts the history that is
-/// older than this interval.
+/// The interval at which the store's alarms are checked.
 const PERIOD: Duration = Duration::from_secs(3);
 const LARGE_OBJECT_BYTES: u64 = 2 << 20;
 
@@ -34,23 +32,14 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
 ///
 /// The free part of the quota must be at least a tenth, and must hold a large object, or the next few writes would raise the alarm again.
 /// Of a small quota, a fifth is enough.
-fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
+pub(crate) fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
     quota_bytes == 0 || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
 }
 
 /// Periodically clears the store's obsolete alarms, until the future is dropped.
 pub(crate) async fn keep_clearing(store: &Store) {
     loop {
-        let revision = store.revision();
-        sleep(PERIOD).await;
-        // Deleted objects count until their history is compacted.
-        if store.is_out_of_space()
-            && revision > store.compacted_revision()
-            && !has_space(store.status().db_size_in_use, store.quota_bytes())
-            && let Err(error) = store.compact(revision, true).await
-        {
-            tracing::debug!(%error, "failed to compact the store; retrying");
-        }
+        health::tick(PERIOD).await;
         clear_obsolete(store).await;
     }
 }

@@ -161,7 +161,7 @@ async fn notice_on_demand(folder: Folder, report: watch::Sender<Report>) {
     loop {
         let last = aside(&folder, Folder::last_on_demand).await.unwrap_or_default();
         report.send_if_modified(|report| std::mem::replace(&mut report.last_on_demand, last) != last);
-        tokio::time::sleep(ON_DEMAND_PERIOD).await;
+        health::tick(ON_DEMAND_PERIOD).await;
     }
 }
 

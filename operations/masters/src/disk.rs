@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use health::{Check, Health};
 use raft_store::{Alarm, AlarmKind, DiskStatus, EventKind, KeyRange, Store, WatchRequest};
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -33,6 +32,7 @@ pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: Cancel
         tokio::join!(
             report(&store, &server, &check, &space),
             crate::alarms::keep_clearing(&store),
+            crate::early_compaction::keep_compacting(&store),
             crate::peers::keep_recording(&store, &server),
             crate::unstarted::keep_removing(&store),
             share_reserve(&store)
@@ -57,7 +57,7 @@ async fn report(store: &Store, server: &Path, check: &Check, space: &Check) {
         let (affected, other) = if is_only_space { (space, check) } else { (check, space) };
         affected.fail_each(own.or_else(|| alarm_problem(&alarms, name)));
         other.pass();
-        sleep(PERIOD).await;
+        health::tick(PERIOD).await;
     }
 }
 
@@ -113,11 +113,11 @@ fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(Stri
 /// are watched only while the disk is low.
 async fn share_reserve(store: &Store) {
     loop {
-        sleep(PERIOD).await;
+        health::tick(PERIOD).await;
         if store.disk_status().is_low {
             let recovered = async {
                 while store.disk_status().is_low {
-                    sleep(PERIOD).await;
+                    health::tick(PERIOD).await;
                 }
             };
             tokio::select! {

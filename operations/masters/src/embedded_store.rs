@@ -22,28 +22,19 @@ use essential::is_essential;
 /// A member of the embedded store as the control plane's datastore.
 pub struct EmbeddedStore {
     store: store::Store,
-    applied: watch::Receiver<Revision>,
+    applied: watch::Receiver<i64>,
     versions: Versions,
 }
 
 impl EmbeddedStore {
     pub fn new(store: store::Store, versions: Versions) -> Self {
-        let mut source = store.applied();
-        let (sender, applied) = watch::channel(revision(*source.borrow_and_update()));
-        tokio::spawn(async move {
-            while source.changed().await.is_ok() {
-                if sender.send(revision(*source.borrow_and_update())).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { store, applied, versions }
+        Self { applied: store.applied(), store, versions }
     }
 
     /// Returns whether this member has applied revision `at`. A revision never changes, so the member can then read it without a round trip
     /// to the leader. Revision 0 means the newest one, which only the leader knows.
     fn has_applied(&self, at: Revision) -> bool {
-        (1..=*self.applied.borrow()).contains(&at)
+        (1..=self.applied()).contains(&at)
     }
 
     /// Returns how long the transaction may be delayed so that it can be batched with other writes. Returns `None` unless the transaction
@@ -278,8 +269,16 @@ impl Store for EmbeddedStore {
         self.store.read_index().await.map(revision).map_err(error)
     }
 
-    fn applied(&self) -> watch::Receiver<Revision> {
-        self.applied.clone()
+    async fn unhurried_read_index(&self) -> Result<Revision, StoreError> {
+        self.store.unhurried().read_index().await.map(revision).map_err(error)
+    }
+
+    fn applied(&self) -> Revision {
+        revision(*self.applied.borrow())
+    }
+
+    fn commits(&self) -> bool {
+        self.store.commits()
     }
 
     fn is_stalled(&self) -> bool {

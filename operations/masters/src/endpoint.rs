@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use api_machinery::{Reason, Status};
+use api_machinery::{Kind, Reason, Status};
 use api_server::{Extension, ExtensionRequest};
 use control_plane::LivingMasters;
 use dyn_async::dyn_async;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use super::admission::{self, Admission};
 use super::join::{DryRun, JoinRequest, JoinResponse};
 use super::member::peer_url;
-use super::{CertificatesApi, PATH, keys, kubernetes_version, node_name, settings, witness};
+use super::{CertificatesApi, PATH, keys, kubernetes_version, node_name, retired, settings, witness};
 use crate::backups;
 use crate::redundancy::Redundancy;
 
@@ -48,6 +48,10 @@ pub struct Masters {
 impl Extension for Masters {
     fn path(&self) -> &'static str {
         PATH
+    }
+
+    fn deletion_warning(&self, kind: &Kind, name: &str) -> Option<String> {
+        (kind.group.is_empty() && kind.plural == "nodes").then(|| retired::deletion_warning(&self.store, name))?
     }
 
     async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status> {
@@ -166,7 +170,7 @@ impl Masters {
         let node_key = node_key.map(|key| key.to_str().unwrap_or_default());
         if let Ok(DryRun { dry_run }) = serde_json::from_slice(&request.body) {
             admission::dry_run_master(&self.store, &self.server, &dry_run, node_key).await?;
-            return Ok(json!({}));
+            return Ok(json!({"warning": retired::join_warning(&self.store).await}));
         }
         let master: JoinRequest =
             serde_json::from_slice(&request.body).map_err(|error| Status::bad_request(error.to_string()))?;
@@ -178,7 +182,8 @@ impl Masters {
         let encrypted = self.keys.encrypted_for_join(&secret).await.map_err(unavailable)?;
         tracing::info!(name = master.name, peer_url = master.peer_url, "an additional master is joining");
         super::warn_about_two(&self.store);
-        let response = JoinResponse { encrypted: hex::encode(encrypted), members: peer_urls(members) };
+        let warning = retired::join_warning(&self.store).await;
+        let response = JoinResponse { encrypted: hex::encode(encrypted), members: peer_urls(members), warning };
         serde_json::to_value(response).map_err(Status::internal_error)
     }
 
@@ -186,7 +191,7 @@ impl Masters {
     async fn join_witness(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
         if let Ok(DryRun { dry_run }) = serde_json::from_slice(&request.body) {
             admission::dry_run_witness(&self.store, &dry_run).await?;
-            return Ok(json!({}));
+            return Ok(json!({"warning": retired::join_warning(&self.store).await}));
         }
         let witness::JoinRequest { name, address, request } =
             serde_json::from_slice(&request.body).map_err(|error| Status::bad_request(error.to_string()))?;

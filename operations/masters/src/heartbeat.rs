@@ -45,7 +45,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Keeps this master's heartbeat key alive until `stop` is cancelled. It then revokes the lease, so that nobody waits for it to expire.
 /// `reads` is the readiness check of the store.
 pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, reads: Check, stop: CancellationToken) {
-    let (store, mut lease) = (store.with_reserve(), 0);
+    let (store, mut lease) = (store.with_reserve().unhurried(), 0);
     let keeping = async {
         loop {
             let Err(error) = keep_one(&store, &name, api, &reads, &mut lease).await;
@@ -91,10 +91,8 @@ async fn keep_one(
         ..TxnRequest::default()
     };
     store.txn(with_version).await?;
-    let mut ticks = tokio::time::interval(RENEW_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        health::tick(RENEW_EVERY).await;
         if withdraws() {
             continue;
         }

@@ -62,6 +62,8 @@ pub struct JoinResponse {
     pub encrypted: String,
     /// The name and the peer URL of every member of the cluster's store.
     pub members: Vec<(String, String)>,
+    /// What the operator should know about the cluster's other members.
+    pub warning: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -205,6 +207,7 @@ pub async fn join(
     let node_key = (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());
     let (response, token): (JoinResponse, _) = ask(&MASTER, first, token, &request, node_key, member.health).await?;
+    response.warning.iter().for_each(|warning| tracing::warn!("{warning}"));
     let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;
     let keys =
         keys::for_join(server, &encrypted, &token).with_context(|| format!("cannot use the response of {first}"))?;

@@ -1,15 +1,9 @@
-//! Decides when the change journal must pause. The decision depends on the free space of this master's store and on the versions of the
-//! other masters.
+//! Tells the change journal how much space is left in this master's quota and on its disk.
 
-use history::{Master, Pause, Space};
+use history::{Master, Space};
 use raft_store::Store;
 use raft_store::limits::DISK_RESERVE_BYTES;
 
-use crate::Versions;
-use crate::version::Version;
-
-/// The first version that supports the journal. Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
-const SINCE: Version = Version::new(0, 4, 0);
 /// The safety margin, in bytes, for entries that are still written to the change journal after it has stopped recording because of low
 /// space. Such entries come from `deletecollection` requests that were already in progress.
 const IN_FLIGHT_BYTES: u64 = 48 << 20;
@@ -18,23 +12,18 @@ const IN_FLIGHT_BYTES: u64 = 48 << 20;
 /// for now.
 pub struct JournalHost {
     pub store: Store,
-    pub versions: Versions,
 }
 
 impl Master for JournalHost {
-    fn pause(&self) -> Option<Pause> {
-        if self.store.is_out_of_space() {
-            Some(Pause::LowSpace)
-        } else {
-            self.versions.require(&SINCE, "history and undo").map(Pause::OlderMaster)
-        }
+    fn is_out_of_space(&self) -> bool {
+        self.store.is_out_of_space()
     }
 
     fn space(&self) -> Space {
         if self.store.is_out_of_space() {
             return Space::Critical;
         }
-        space(self.store.status().db_size_in_use, self.store.quota_bytes(), self.store.disk_status().free_bytes)
+        space(self.store.used_bytes(), self.store.quota_bytes(), self.store.disk_status().free_bytes)
     }
 
     fn is_leader(&self) -> bool {
@@ -45,11 +34,21 @@ impl Master for JournalHost {
 /// Classifies the space that is left for the journal, from the bytes that the store has `used`, its `quota` (0 for none), and the `free`
 /// bytes of its disk.
 fn space(used: u64, quota: u64, free: u64) -> Space {
+    let of_disk = match free {
+        _ if free < DISK_RESERVE_BYTES * 3 / 2 => Space::Critical,
+        _ if free < DISK_RESERVE_BYTES * 2 => Space::Scarce,
+        _ => Space::Enough,
+    };
+    of_disk.max(quota_space(used, quota))
+}
+
+/// Classifies the space that is left in the `quota` alone.
+pub(crate) fn quota_space(used: u64, quota: u64) -> Space {
     let percent = |bytes: u64| (bytes * 100).checked_div(quota).unwrap_or(0);
     let margin = IN_FLIGHT_BYTES.clamp(quota / 10, quota / 3);
-    if percent(used) >= 90 || free < DISK_RESERVE_BYTES * 3 / 2 {
+    if percent(used) >= 90 {
         Space::Critical
-    } else if percent(used + margin) >= 90 || free < DISK_RESERVE_BYTES * 2 {
+    } else if percent(used + margin) >= 90 {
         Space::Scarce
     } else {
         Space::Enough

@@ -40,7 +40,7 @@ impl Metrics {
             {
                 tracing::warn!(%status, "failed to update the endpoints of the Service kube-system/xebec-masters");
             }
-            tokio::time::sleep(TARGETS_PERIOD).await;
+            health::tick(TARGETS_PERIOD).await;
         }
     }
 
@@ -65,15 +65,10 @@ impl Metrics {
     fn store(&self, page: &mut Page) {
         self.front.write_metrics(page);
         let redundancy = Redundancy::of(&self.store);
-        for (name, help, value) in [
-            ("xebec_store_voters", "Masters and witnesses that vote", redundancy.voters),
-            (
-                "xebec_store_failure_tolerance",
-                "How many more members may fail before writes stop",
-                redundancy.failure_tolerance(),
-            ),
-        ] {
-            page.single(name, Gauge, help, &[], value as f64);
+        page.single("xebec_store_voters", Gauge, "Masters and witnesses that vote", &[], redundancy.voters as f64);
+        if let Some(tolerance) = redundancy.failure_tolerance() {
+            let help = "How many more members may fail before writes stop";
+            page.single("xebec_store_failure_tolerance", Gauge, help, &[], tolerance as f64);
         }
         let name = "xebec_master_up";
         page.family(name, Gauge, "Whether a master or witness renews its lease");

@@ -74,7 +74,7 @@ pub async fn keep_recording(store: &Store, server: &Path) {
         if store.has_vote(status.member_id) {
             let _ = tokio::task::spawn_blocking(move || record(&server, status.cluster_id, urls)).await;
         }
-        tokio::time::sleep(PERIOD).await;
+        health::tick(PERIOD).await;
     }
 }
 

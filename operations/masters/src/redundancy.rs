@@ -1,4 +1,5 @@
-//! Decides whether the cluster can lose a master now, from one store member's view of all members. Only [`Redundancy::of`] does I/O.
+//! Decides whether the cluster can lose a master now, from one store member's probes, which also fetch every other member's
+//! view. Only [`Redundancy::of`] does I/O.
 
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ struct Member {
     /// The member's display name: `master NAME` or `witness NAME`.
     who: String,
     votes: bool,
+    is_witness: bool,
     health: MemberHealth,
 }
 
@@ -31,7 +33,12 @@ struct Member {
 #[serde(rename_all = "camelCase", default)]
 pub struct Redundancy {
     pub voters: usize,
+    /// The size of the largest group of healthy voters that have disk space and reach each other.
     pub healthy_voters: usize,
+    /// The masters of which it is not known whom they reach, or `None` in the report of a master that does not check that.
+    pub unknown_views: Option<Vec<String>>,
+    /// The voters without which the others have no healthy majority, although the cluster has one. Each is `master NAME` or `witness NAME`.
+    pub needed: Vec<String>,
     /// Whether the cluster has no leader. Healthy voters may still be unable to elect one, for example while one of them has a new address.
     pub lacks_leader: bool,
     /// The longest round-trip time from this member of the store to another member, in milliseconds.
@@ -50,8 +57,9 @@ impl Redundancy {
             let id = health.id;
             let named = status.members.iter().find(|member| member.id == id && !member.name.is_empty());
             let name = named.map_or_else(|| format!("{id:x}"), |member| member.name.clone());
-            let role = if store.is_witness(id) { "witness" } else { "master" };
-            Member { who: format!("{role} {name}"), votes: store.has_vote(id), health }
+            let is_witness = store.is_witness(id);
+            let role = if is_witness { "witness" } else { "master" };
+            Member { who: format!("{role} {name}"), votes: store.has_vote(id), is_witness, health }
         });
         Self {
             lacks_leader: status.leader.is_none(),
@@ -61,10 +69,16 @@ impl Redundancy {
 
     fn assess(members: &[Member], election_timeout: Duration, now: Timestamp) -> Self {
         let mut all = Self::default();
-        for Member { who, votes, health } in members {
+        let (mut healthy, mut unknown_views) = (Vec::new(), Vec::new());
+        for Member { who, votes, is_witness, health } in members {
             let problem = problem_of(health, election_timeout);
             all.voters += usize::from(*votes);
-            all.healthy_voters += usize::from(*votes && health.is_useful() && problem.is_none());
+            if *votes && health.is_useful() && problem.is_none() {
+                healthy.push(health);
+                // The masters' probes say enough about a witness.
+                unknown_views.extend((health.cannot_reach.is_none() && !is_witness).then(|| who.clone()));
+            }
+            all.problems.extend(cut_links(who, health, members));
             let round_trip = health.round_trip.unwrap_or_default();
             all.round_trip_ms = all.round_trip_ms.max(round_trip.as_millis() as u64);
             if round_trip >= DISTANT && problem.is_none() {
@@ -82,6 +96,10 @@ impl Redundancy {
             all.problems.extend(finished.map(|path| (who.clone(), diverged(path))));
             all.notes.extend(health.repairs.iter().filter_map(|repair| note_of(who, repair, now)));
         }
+        all.healthy_voters = if all.voters > 2 { MemberHealth::largest_group(&healthy) } else { healthy.len() };
+        all.unknown_views = Some(unknown_views);
+        let is_needed = |member: &&Member| MemberHealth::is_needed(&healthy, member.health.id, all.voters / 2 + 1);
+        all.needed = members.iter().filter(is_needed).map(|member| member.who.clone()).collect();
         // A third member that has no vote yet is about to get one, or has a problem of its own.
         if all.voters == 2 && members.len() == 2 {
             let two = Problem::new(
@@ -94,9 +112,10 @@ impl Redundancy {
         all
     }
 
-    /// How many more members may fail before writes stop.
-    pub fn failure_tolerance(&self) -> usize {
-        self.healthy_voters.saturating_sub(self.voters / 2 + 1)
+    /// How many more members may fail before writes stop, or `None` if that depends on a view that is not known.
+    pub fn failure_tolerance(&self) -> Option<usize> {
+        let at_most = self.healthy_voters.saturating_sub(self.voters / 2 + 1);
+        (at_most == 0 || self.unknown_views.as_ref().is_some_and(Vec::is_empty)).then_some(at_most)
     }
 
     pub fn summary(&self) -> String {
@@ -104,12 +123,24 @@ impl Redundancy {
             (1, _) => return "the only voting master must not fail".to_owned(),
             _ if self.healthy_voters <= self.voters / 2 => "there is no healthy majority".to_owned(),
             _ if self.lacks_leader => "there is no leader".to_owned(),
-            (_, 0) => "no master may fail now".to_owned(),
-            (_, 1) => "one master may fail".to_owned(),
-            (_, many) => format!("{many} masters may fail"),
+            (_, Some(0)) => "no master may fail now".to_owned(),
+            (_, Some(1)) => "one master may fail".to_owned(),
+            (_, Some(many)) => format!("{many} masters may fail"),
+            (_, None) => {
+                let who = self.unknown_views.iter().flatten().next().map_or("a master", String::as_str);
+                format!("unknown, because {who} has not reported whom it reaches")
+            }
         };
         format!("{answer} ({} of {} voters are healthy)", self.healthy_voters, self.voters)
     }
+}
+
+/// Returns a problem of each of the `members` that the member `who` cannot reach, although both respond.
+fn cut_links(who: &str, caller: &MemberHealth, members: &[Member]) -> Vec<(String, Problem)> {
+    let unreachable = caller.cannot_reach.as_ref().filter(|_| caller.responds);
+    let problem = Problem::new(PEER, format!("the {who} cannot reach it"), "open the peer port between all members");
+    let cut = members.iter().filter(|called| unreachable.is_some_and(|ids| ids.contains(&called.health.id)));
+    cut.map(|called| (called.who.clone(), problem.clone())).collect()
 }
 
 /// Returns the problem of a member whose data diverged from the cluster's. It is reported until an operator deletes the directory
@@ -140,7 +171,13 @@ pub(crate) fn lacks_space(missing_bytes: u64) -> Problem {
 fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Problem> {
     let round_trip = member.round_trip.unwrap_or_default();
     let unfinished = member.repairs.iter().find(|repair| repair.finished_unix_seconds.is_none());
-    Some(if member.responds && member.missing_bytes > 0 {
+    Some(if member.is_incompatible {
+        Problem::new(
+            "protocol",
+            "its responses do not parse, so it gets no data",
+            "install a version on it that is at most one minor version from the other members'",
+        )
+    } else if member.responds && member.missing_bytes > 0 {
         lacks_space(member.missing_bytes)
     } else if let Some(repair) = unfinished {
         Problem::new(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_store::Store;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// How long a member that has never started may be unresponsive before it is removed.
 pub const EXPIRY: Duration = Duration::from_secs(300);
@@ -32,7 +32,7 @@ impl Silence {
 pub async fn keep_removing(store: &Store) {
     let mut silence = Silence::default();
     loop {
-        sleep(PERIOD).await;
+        health::tick(PERIOD).await;
         for id in silence.expired(&silent_members(store).await, Instant::now()) {
             if !store.leader().is_leader {
                 break;
@@ -87,7 +87,7 @@ mod tests {
         let (added, _) = store.member_add(vec![url()], false).await.unwrap();
         let is_silent = async {
             while silent_members(&store).await != [added.id] {
-                sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(15), is_silent).await.expect("only the added member is silent");

@@ -161,7 +161,8 @@ impl Front {
 /// Accepts the next connection. It returns the connection only when enough file descriptors remain for the store's own files.
 async fn accept(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
     let (stream, _) = net_util::accept::tcp(listener).await?;
-    Ok(raft_store::wait_for_descriptor(stream.into_std()?).await)
+    Ok(net_util::accept::wait_for_slot("the port of etcd's API", raft_store::wait_for_descriptor(stream.into_std()?))
+        .await)
 }
 
 /// Returns whether an accept error is transient, so that the next connection may succeed.

@@ -122,7 +122,7 @@ fn incoming(data: &[u8]) -> bool {
 fn chunks() -> Vec<Vec<u8>> {
     let id = 5_u64.to_le_bytes();
     let chunk = |offset: u64, content: &[u8]| [&id[..], &offset.to_le_bytes(), content].concat();
-    let plain = [(0, id.to_vec()), (1, chunk(0, b"XBCSNAP\n")), (0, id.to_vec()), (1, chunk(8, b"more of it"))];
+    let plain = [(0, id.repeat(2)), (1, chunk(0, b"XBCSNAP\n")), (0, id.repeat(2)), (1, chunk(8, b"more of it"))];
     let compressed = [(0, id.repeat(3)), (1, chunk(0, &lz4_flex::block::compress_prepend_size(b"XBCSNAP\n")))];
     let encode = |calls: &[(u8, Vec<u8>)]| {
         let mut out = Vec::new();
@@ -179,7 +179,7 @@ fn transfers() -> Vec<Vec<u8>> {
 }
 
 fn about_leases() -> Vec<Vec<u8>> {
-    one(&AboutLease { id: -7, keys: true })
+    one(&AboutLease { id: -7, keys: true, pace: Default::default() })
 }
 
 fn changes() -> Vec<Vec<u8>> {

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufReader, ReadHalf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::frame::{Frame, Kind};
+use super::frame::{Frame, Kind, QUIET};
 use super::handshake::{Hello, Rejection};
 use super::link::PeerError;
 use super::net::PeerStream;
@@ -31,6 +31,8 @@ pub struct Connection {
     /// The Raft term in which this member, as leader, verified that the member at the other end of this connection has no diverging
     /// history. The leader must do so in each term before it replicates anything over the connection.
     pub verified_term: AtomicU64,
+    /// Whether the process at the other end has sent a response that does not parse.
+    pub is_incompatible: AtomicBool,
     calls: Arc<Calls>,
 }
 
@@ -94,7 +96,13 @@ impl Connection {
             writing.close();
             reader.abort();
         });
-        Ok(Self { out, next: AtomicU64::new(1), verified_term: AtomicU64::new(0), calls })
+        Ok(Self {
+            out,
+            next: AtomicU64::new(1),
+            verified_term: AtomicU64::new(0),
+            is_incompatible: AtomicBool::new(false),
+            calls,
+        })
     }
 
     /// Closes the connection, which fails all calls, including those in progress.
@@ -108,7 +116,15 @@ impl Connection {
 
     /// Sends a call now, and returns a handle that waits for its response.
     pub fn start(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        self.send(kind, self.next.fetch_add(1, Ordering::Relaxed), body)
+    }
+
+    /// Sends a call like [`Self::start`], but the member may leave out a response that only says that all went well.
+    pub fn start_quietly(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
+        self.send(kind, self.next.fetch_add(1, Ordering::Relaxed) | QUIET, body)
+    }
+
+    fn send(&self, kind: Kind, number: u64, body: Bytes) -> Result<Call, PeerError> {
         let (sender, response) = oneshot::channel();
         match self.calls.waiting.lock().as_mut() {
             Some(waiting) => waiting.insert(number, sender),

@@ -67,6 +67,9 @@ pub struct Frame {
     pub body: Bytes,
 }
 
+/// The bit of a call's number with which the caller says that it needs only an unusual response. Version 0.6 responds all the same.
+pub const QUIET: u64 = 1 << 63;
+
 const HEADER: usize = 17;
 /// The maximum number of bytes that are allocated for a frame's body before any of it has arrived.
 const FIRST_BYTES: usize = 64 * 1024;

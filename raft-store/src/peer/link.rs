@@ -41,6 +41,8 @@ pub enum PeerError {
     Busy,
     #[error("timed out")]
     Timeout,
+    #[error("the member's response does not parse")]
+    Incompatible,
     /// The called member responded with this error.
     #[error("{0}")]
     Failed(Error),
@@ -309,6 +311,13 @@ impl Link {
         dialing.await
     }
 
+    /// Returns whether the member's present process has sent a response that does not parse.
+    pub fn is_incompatible(&self) -> bool {
+        let state = self.state.lock();
+        let mut open = state.lanes.iter().filter_map(|lane| lane.open.as_ref());
+        open.any(|open| open.is_open() && open.is_incompatible.load(Ordering::Relaxed))
+    }
+
     /// Opens a connection that is not shared, for transfers that would block other calls.
     pub async fn separate_connection(self: &Arc<Self>) -> Dialed {
         let (urls, incarnation) = {
@@ -422,11 +431,7 @@ impl Link {
 
     /// Sends a call to the member, and waits for the response for at most `timeout`.
     pub async fn call(self: &Arc<Self>, kind: Kind, body: Bytes, timeout: Duration) -> Result<Bytes, PeerError> {
-        let lane = match kind {
-            Kind::Propose => Lane::Entries,
-            _ => Lane::Control,
-        };
-        let call = async { self.connection(lane).await?.start(kind, body)?.await };
+        let call = async { self.connection(Lane::Control).await?.start(kind, body)?.await };
         match tokio::time::timeout(timeout, call).await {
             Ok(response) => response,
             Err(_) => Err(PeerError::Timeout),

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::connection::write_frames;
-use super::frame::{Frame, Kind};
+use super::frame::{Frame, Kind, QUIET};
 use super::handshake::{Hello, check};
 use super::link::Peers;
 use super::net::{PeerListener, PeerNetwork, PeerStream};
@@ -30,6 +30,11 @@ pub type Reply = Result<Bytes, Error>;
 pub trait Service: Send + Sync {
     /// Handles a call from member `from` (0: a non-member).
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply;
+
+    /// Returns whether `response` only says that a call of this `kind` went well. A quiet caller does not get such a response.
+    fn is_routine(&self, _kind: Kind, _response: &[u8]) -> bool {
+        false
+    }
 
     /// Notifies the service that a connection from member `from` has closed.
     fn closed(&self, from: u64);
@@ -54,9 +59,12 @@ pub fn serve_all(listeners: Vec<Box<dyn PeerListener>>, peers: &Arc<Peers>, serv
 async fn serve(mut listener: Box<dyn PeerListener>, peers: Arc<Peers>, service: Arc<dyn Service>) {
     let mut connections = JoinSet::new();
     loop {
+        if connections.len() >= limits::PEER_CONNECTIONS {
+            net_util::accept::wait_for_slot("the peer port", connections.join_next()).await;
+        }
         tokio::select! {
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < limits::PEER_CONNECTIONS => match accepted {
+            accepted = listener.accept() => match accepted {
                 Ok(stream) => {
                     let (peers, service) = (peers.clone(), service.clone());
                     connections.spawn(async move {
@@ -64,9 +72,6 @@ async fn serve(mut listener: Box<dyn PeerListener>, peers: Arc<Peers>, service: 
                             tracing::debug!(%error, "a peer connection failed");
                         }
                     });
-                    if connections.len() == limits::PEER_CONNECTIONS {
-                        tracing::warn!(limit = limits::PEER_CONNECTIONS, "the peer port has too many connections: new ones wait until one ends");
-                    }
                 }
                 // Out of file handles, as a rule: wait until a connection ends, or a little.
                 Err(error) => {
@@ -122,10 +127,10 @@ async fn serve_calls(
         tokio::select! {
             biased;
             written = &mut writing => return written,
-            Some(response) = calls.next() => {
+            Some(response) = calls.next() => if let Some(response) = response {
                 // A member that takes in no responses gets no more.
                 out.try_send(response).map_err(|_| io::ErrorKind::TimedOut)?;
-            }
+            },
             (reader, frame) = &mut next, if calls.len() < limits::PEER_CALLS / 2 => {
                 next.set(read_one(reader, limit));
                 match frame? {
@@ -149,15 +154,16 @@ async fn read_one(reader: &mut Reader, limit: usize) -> (&mut Reader, io::Result
     (reader, frame)
 }
 
-async fn respond(hello: &Hello, frame: Frame, service: &dyn Service) -> Frame {
+async fn respond(hello: &Hello, frame: Frame, service: &dyn Service) -> Option<Frame> {
     let response = match frame.kind {
         Kind::Ping => Ok(Bytes::new()),
         kind if hello.is_stranger() && kind != Kind::Members => Err(Error::ClusterIdMismatch),
         kind => service.call(hello.from, kind, frame.body).await,
     };
     let (kind, body) = match response {
+        Ok(body) if frame.number & QUIET != 0 && service.is_routine(frame.kind, &body) => return None,
         Ok(body) => (Kind::Reply, body),
         Err(error) => (Kind::Failure, serde_json::to_vec(&error).expect("an error is JSON").into()),
     };
-    Frame { kind, number: frame.number, body }
+    Some(Frame { kind, number: frame.number, body })
 }

@@ -1,5 +1,6 @@
 //! The stream of append requests to one follower, pipelined and answered in order. A commit notification is delayed briefly so that the
-//! next entries can carry it, unless a client is waiting for it.
+//! next entries can carry it, unless a client is waiting for it or the log is quiet. It gets no response, because the follower's next one
+//! says as much.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -36,8 +37,10 @@ pub struct Appends<S> {
     more: bool,
     under_way: FuturesOrdered<BoxFuture<'static, Appended>>,
     notices: Notices,
+    /// The id at which the last request ended, once there was one. A request without entries that also ends there is a commit notice.
+    end: Option<Option<LogId>>,
     /// A delayed append request that only announces a new commit index. It has not been sent because no client is waiting for it. If
-    /// another request follows, only that one is sent, and the follower's response answers both.
+    /// another request follows, only that one is sent.
     held: Option<Request>,
     /// The deadline for sending the request in `held`, which only tells the follower a new commit index and is delayed in case new entries
     /// can carry that index.
@@ -59,6 +62,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             more: true,
             under_way: FuturesOrdered::new(),
             notices: Notices::default(),
+            end: None,
             held: None,
             held_until: Box::pin(sleep(limits::COMMIT_NOTICE_DELAY)),
         }
@@ -121,7 +125,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
     }
 
     async fn start(&mut self, request: &Request) -> Result<(), Unverified> {
-        self.notices.sent(self.link.id, &request.entries, request.leader_commit);
+        self.notices.sent(self.link.id, &request.entries, request.leader_commit, Instant::now());
         // A heartbeat, or a commit notice: nothing is written for it.
         let heartbeat = request.entries.is_empty();
         if heartbeat {
@@ -140,6 +144,10 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let body = encode_append(request);
+        if self.end.replace(last) == Some(last) && heartbeat && self.lane == Lane::Entries {
+            connection.start_quietly(Kind::Append, body)?;
+            return Ok(());
+        }
         let repeat =
             (self.lane == Lane::Control).then(|| repeat(connection.clone(), body.clone(), self.link.timers.heartbeat));
         let call = connection.start(Kind::Append, body);

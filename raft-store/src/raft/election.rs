@@ -16,6 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::Candidacy;
 use super::messages::{VoteRequest, VoteResponse};
+use super::observe::Role;
 use super::prober::Prober;
 use super::relocation::awaits_move;
 use super::types::{LogId, Vote};
@@ -53,23 +54,27 @@ impl Election {
 
     /// Sends heartbeats while this member leads other members, and starts an election when it hears from no leader. Returns when Raft
     /// stops.
-    pub async fn run(&self) -> Option<()> {
+    pub async fn run(&self, mut role: Role) -> Option<()> {
         let raft = &self.prober.raft;
-        let mut metrics = raft.server_metrics();
         let mut beats = interval(self.prober.peers.timers.heartbeat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut vote, mut jitter) = (None, rand::random());
+        let (mut vote, mut jitter, mut has_deadline) = (None, rand::random(), false);
         loop {
-            let now = metrics.borrow_and_update().clone();
+            let now = role.borrow_and_update().clone();
             if vote.replace(now.vote) != Some(now.vote) {
                 self.times.lock().vote_changed = Instant::now();
                 jitter = rand::random();
             }
             let leads = now.state == ServerState::Leader;
+            // A leader that transfers its leadership serves nothing. If nobody takes over, openraft's own timer ends that by an election.
+            if has_deadline != (leads && self.prober.integrity.may_vote()) {
+                has_deadline = !has_deadline;
+                raft.runtime_config().elect(has_deadline);
+            }
             let has_others = now.membership_config.membership().nodes().count() > 1;
             tokio::select! {
                 biased;
-                changed = metrics.changed() => changed.ok()?,
+                changed = role.changed() => changed.ok()?,
                 _ = beats.tick(), if leads && has_others => if !self.is_in_minority() {
                     raft.trigger().heartbeat().await.ok()?;
                 },

@@ -162,7 +162,7 @@ impl HashCheck {
 
     async fn ask(&self, id: u64, query: &Query) -> Option<Digest> {
         let connection = self.prober.peers.link(id).connection(Lane::Control).await.ok()?;
-        query.ask(&connection, limits::HASH_TIMEOUT).await.ok()?
+        query.ask(&connection, limits::HASH_TIMEOUT).await.ok()
     }
 
     /// Computes the hash of this member's data at `revision`, in response to another member. That member was at `revision` after applying

@@ -11,6 +11,7 @@ use openraft::metrics::RaftDataMetrics;
 use tokio::sync::{Notify, watch};
 
 use super::membership::{Change, Step, next_promotion};
+use super::observe::Role;
 use super::prober::Prober;
 use super::reconfigure::{Reconfigure, ask_leader};
 use super::state_machine::StateMachine;
@@ -168,8 +169,7 @@ pub async fn publish(
 
 /// Runs on the leader, where it completes a membership change that a former leader left half done. It also promotes the learners that are
 /// meant to become voters, once they have caught up.
-pub async fn take_care(raft: &Raft, reconfigure: &Reconfigure, pace: Duration) {
-    let mut members = raft.server_metrics();
+pub async fn take_care(raft: &Raft, mut members: Role, reconfigure: &Reconfigure, pace: Duration) {
     loop {
         let due = {
             let now = members.borrow_and_update();

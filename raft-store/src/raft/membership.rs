@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::types::{MemberInfo, Membership};
 use crate::planted::{Bug, planted};
-use crate::{Error, Member, limits};
+use crate::{Error, Member, MemberHealth, limits};
 
 /// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +79,8 @@ pub struct Facts {
     pub active: BTreeSet<u64>,
     /// The members, the leader included, that have just proved [useful](crate::MemberHealth::is_useful).
     pub useful: BTreeSet<u64>,
+    /// The health of those members.
+    pub health: Vec<MemberHealth>,
     /// The members that vote, but apply no entries.
     pub stalled: BTreeSet<u64>,
 }
@@ -253,6 +255,8 @@ impl View<'_> {
         // The change takes effect once it is in the log, and cannot be undone. A damaged voter helps to commit it.
         let commits = is_majority(&|id| id == facts.leader || (facts.active.contains(&id) && has_log(id)));
         let is_needed = facts.useful.contains(&id) && !is_majority(&|id| facts.useful.contains(&id));
+        let health = Vec::from_iter(facts.health.iter().filter(|member| self.is_voter(member.id)));
+        let is_needed = is_needed || (voters.len() > 1 && MemberHealth::is_needed(&health, id, voters.len() / 2 + 1));
         if !commits || (is_needed && !planted(Bug::CountLaggingVoters)) {
             return Err(Error::Unhealthy);
         }
@@ -382,6 +386,22 @@ mod tests {
         check(remove(3), &three, &damaged, "RemoveVoters");
         damaged.active.remove(&2);
         check(remove(3), &three, &damaged, "unhealthy cluster");
+    }
+
+    /// self-repair.md: "leaves no healthy majority with disk space whose members reach each other".
+    #[test]
+    fn removal_must_leave_a_majority_that_has_disk_space_and_reaches_each_other() {
+        let full: fn(&mut MemberHealth) = |member| member.is_disk_low = true;
+        let cut: fn(&mut MemberHealth) = |member| member.cannot_reach = Some([2].into());
+        for (voters, fault, allowed) in
+            [(3, full, &[3][..]), (3, cut, &[2, 3]), (2, full, &[1, 2]), (4, full, &[1, 2, 3, 4])]
+        {
+            let mut facts = facts(&Vec::from_iter(2..=voters), 1000);
+            facts.health = (1..=voters).map(|id| MemberHealth { id, ..MemberHealth::default() }).collect();
+            fault(facts.health.last_mut().unwrap());
+            let is_allowed = |id: &u64| Change::Remove { id: *id }.plan(&membership(voters, 0), &facts).is_ok();
+            assert_eq!(Vec::from_iter((1..=voters).filter(is_allowed)), allowed, "of {voters}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::candidacy::Candidacy;
@@ -26,7 +26,7 @@ use super::integrity::Integrity;
 use super::maintenance::{attributes, checkpoint, publish, take_care};
 use super::membership::Change;
 use super::network::Network;
-use super::observe::{ApplyWatches, watch_leadership, watch_members};
+use super::observe::{ApplyWatches, follow_role, watch_leadership, watch_members};
 use super::prober::Prober;
 use super::reconfigure::Reconfigure;
 use super::relocation::keep_address;
@@ -46,7 +46,7 @@ use crate::store::driver::Driver;
 use crate::store::leader_leases::LeaderLeases;
 use crate::store::lessor::Lessor;
 use crate::store::proposals::Proposals;
-use crate::store::read_index::{ReadIndex, Rounds, Waiter};
+use crate::store::read_index::{Queues, ReadIndex, Rounds};
 use crate::threads::Background;
 use crate::{Leadership, limits};
 
@@ -74,7 +74,7 @@ pub struct Parts {
     pub lessor: Arc<Lessor>,
     pub leases: Arc<LeaderLeases>,
     pub reads: ReadIndex,
-    pub waiters: mpsc::Receiver<Waiter>,
+    pub waiters: Queues,
     pub followed: ApplyWatches,
     pub leadership: watch::Sender<Leadership>,
     pub leads: Arc<AtomicBool>,
@@ -237,10 +237,10 @@ async fn start(
         proposals: parts.proposals.clone(),
         leadership: leadership.clone(),
         sole_voter: parts.sole_voter.clone(),
-        request_timeout: config.request_timeout(),
         retry: config.heartbeat,
     };
-    let rounds = Rounds {
+    let rounds = |pace| Rounds {
+        pace,
         raft: raft.clone(),
         peers: peers.clone(),
         leadership: leadership.clone(),
@@ -253,7 +253,10 @@ async fn start(
     // Tasks, those that every write wakes apart: to wake the thread's outermost future costs a system call.
     let mut work = serve_all(listeners, &peers, &(service.clone() as Arc<dyn Service>));
     work.spawn(driver.run());
-    work.spawn(rounds.run(parts.waiters));
+    for (pace, waiters) in parts.waiters {
+        work.spawn(rounds(pace).run(waiters));
+    }
+    let role = follow_role(&raft, &mut work);
     work.spawn(verify(
         service.clone(),
         attributes(&peers, config),
@@ -268,13 +271,13 @@ async fn start(
         tokio::select! {
             () = lessor.run(leadership.clone(), proposals) => {}
             () = checkpoint(&prober, &due, &*kept) => {}
-            () = watch_members(&raft, &peers, followed.removed.clone(), &sole_voter) => {}
+            () = watch_members(&raft, role.clone(), &peers, followed.removed.clone(), &sole_voter) => {}
             () = publish(&raft, &peers, &reconfigure, &config, leadership.clone(), published) => {}
-            () = take_care(&raft, &reconfigure, config.heartbeat) => {}
+            () = take_care(&raft, role.clone(), &reconfigure, config.heartbeat) => {}
             () = service.failover.run() => {}
             _ = yield_leadership(&raft, &reconfigure, &network.candidacy, &prober.integrity, leadership.clone(), config.election_timeout / 2) => {}
-            _ = service.election.run() => {}
-            () = watch_leadership(&prober, &mut followed.term, service.heard.subscribe(), &sender, &leads) => {}
+            _ = service.election.run(role.clone()) => {}
+            () = watch_leadership(&prober, role.clone(), &mut followed.term, service.heard.subscribe(), &sender, &leads) => {}
         }
     });
     Ok((running, work))

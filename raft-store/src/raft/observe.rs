@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::prober::Prober;
@@ -17,6 +18,28 @@ use crate::{Leadership, OpenError};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
+
+/// openraft's server metrics, which here change only with the vote, the role, the leader or the membership.
+pub type Role = watch::Receiver<ServerMetrics>;
+
+/// Adds a task to `work` that keeps the returned role current until Raft stops. On a follower, openraft's own metrics change with every
+/// message of the leader, and would wake all their readers.
+pub fn follow_role(raft: &Raft, work: &mut JoinSet<()>) -> Role {
+    let mut metrics = raft.server_metrics();
+    let mut read = move || ServerMetrics { last_leader_contact: None, ..metrics.borrow_and_update().clone() };
+    let (sender, role) = watch::channel(read());
+    let mut changes = raft.server_metrics();
+    work.spawn(async move {
+        loop {
+            let now = read();
+            sender.send_if_modified(|known| std::mem::replace(known, now) != *known);
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    role
+}
 
 /// The watch channels on which the state machine publishes what it has applied.
 pub struct ApplyWatches {
@@ -60,14 +83,14 @@ fn set_members(raft: &Raft, peers: &Peers, removed: &watch::Receiver<BTreeSet<u6
 /// Updates the addresses in `peers` whenever the Raft membership changes. A change takes effect as soon as it is in the log.
 pub async fn watch_members(
     raft: &Raft,
+    mut role: Role,
     peers: &Peers,
     mut removed: watch::Receiver<BTreeSet<u64>>,
     sole_voter: &AtomicBool,
 ) {
-    let mut metrics = raft.server_metrics();
     let mut known = None;
     loop {
-        let now = metrics.borrow_and_update().membership_config.clone();
+        let now = role.borrow_and_update().membership_config.clone();
         let more_removed = removed.has_changed().unwrap_or(true);
         removed.borrow_and_update();
         if known.as_ref() != Some(&now) || more_removed {
@@ -79,7 +102,7 @@ pub async fn watch_members(
             known = Some(now);
         }
         tokio::select! {
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = role.changed() => if changed.is_err() { return },
             changed = removed.changed() => match changed {
                 Ok(()) => known = None,
                 Err(_) => return,
@@ -139,19 +162,19 @@ fn since_heard(heard: Instant, limit: Duration) -> Contact {
 /// it serves as little as a member that is cut off.
 pub async fn watch_leadership(
     prober: &Prober,
+    mut role: Role,
     applied_term: &mut watch::Receiver<u64>,
     mut heard: watch::Receiver<Instant>,
     leadership: &watch::Sender<Leadership>,
     leads: &AtomicBool,
 ) {
     let (raft, started) = (&prober.raft, *heard.borrow());
-    let mut metrics = raft.server_metrics();
     let mut responses = raft.data_metrics();
     let mut stalled_at = prober.integrity.stalled_at.clone();
     // Who leads in which term, whether that is this member, and since when.
     let mut led = ((0, None, false), Instant::now());
     loop {
-        let (mut now, others) = look(&metrics.borrow_watched(), applied_term);
+        let (mut now, others) = look(&role.borrow_and_update(), applied_term);
         let limit = 2 * prober.peers.election_timeout();
         let by = (now.term, now.leader, others.vote);
         if led.0 != by {
@@ -194,7 +217,7 @@ pub async fn watch_leadership(
             Contact::Lost => None,
         };
         tokio::select! {
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = role.changed() => if changed.is_err() { return },
             changed = applied_term.changed() => if changed.is_err() { return },
             changed = stalled_at.changed() => if changed.is_err() { return },
             changed = responses.changed(), if contact_is == Contact::Lost => if changed.is_err() { return },

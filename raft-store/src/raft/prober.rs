@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::integrity::Integrity;
@@ -28,15 +29,19 @@ pub struct Prober {
     pub raft: Raft,
     pub peers: Arc<Peers>,
     pub integrity: Arc<Integrity>,
+    /// Notified at each round of probes while this member's disk finishes no write.
+    pub found_disk_stuck: Notify,
     members: Mutex<BTreeMap<u64, Probed>>,
 }
 
 #[derive(Default)]
 struct Probed {
     responds: bool,
+    /// The time since which the member's present process has responded to every probe.
+    responds_since: Option<Instant>,
     /// The time at which a probe of this peer last failed.
     failed: Option<Instant>,
-    /// The member's last response to a probe, which describes its state. It is empty if the member runs Xebec 0.3.
+    /// The member's last response to a probe, which describes its state.
     report: Report,
     /// The highest log index that the probed member has reported as durably stored on its disk.
     durable: Durable,
@@ -49,12 +54,18 @@ struct Probed {
     /// Whether the peer has just caught up. That is the case if, at its latest probe, it had applied all entries that the leader had one
     /// probe earlier.
     keeps_up: bool,
+    /// Whether the member lacked an entry at the probe before its latest, and has applied nothing since.
+    is_stuck: bool,
 }
 
 impl Probed {
     /// Records the member's response to a probe. `goal` is the end of the leader's log from before the probe. It falls if a new leader
     /// drops uncommitted entries.
     fn update(&mut self, report: Report, goal: u64) {
+        if !self.responds || report.process != self.report.process {
+            (self.responds, self.responds_since) = (true, Some(Instant::now()));
+        }
+        self.is_stuck = self.lacks.is_some() && report.applied < goal && report.applied == self.report.applied;
         if report.durable.repair_number != self.durable.repair_number || report.durable.index > self.durable.index {
             self.durable = report.durable;
         }
@@ -69,7 +80,7 @@ impl Probed {
 
 impl Prober {
     pub fn new(raft: Raft, peers: Arc<Peers>, integrity: Arc<Integrity>) -> Self {
-        Self { raft, peers, integrity, members: Mutex::default() }
+        Self { raft, peers, integrity, found_disk_stuck: Notify::new(), members: Mutex::default() }
     }
 
     /// Probes the other members periodically. Never returns.
@@ -81,6 +92,9 @@ impl Prober {
             tokio::select! {
                 Some(id) = probes.next() => drop(asked.remove(&id)),
                 _ = ticks.tick() => {
+                    if self.integrity.disk.is_stuck() {
+                        self.found_disk_stuck.notify_waiters();
+                    }
                     let ids = self.member_ids();
                     self.members.lock().retain(|id, _| ids.contains(id));
                     let due = ids.into_iter().filter(|id| asked.insert(*id));
@@ -97,18 +111,14 @@ impl Prober {
     async fn probe(&self, id: u64) -> u64 {
         let own = self.report(id);
         let goal = own.committed.max(self.end_of_leaders_log());
-        let response = if id == self.peers.me.member { Ok(Some(own)) } else { self.ask(id).await };
+        let response = if id == self.peers.me.member { Ok(own) } else { self.ask(id).await };
         if let Err(PeerError::Failed(Error::MemberRemoved)) = &response {
             self.peers.exclude(Rejection::Removed);
         }
         let mut members = self.members.lock();
         let member = members.entry(id).or_default();
         match response {
-            Ok(Some(report)) => {
-                member.responds = true;
-                member.update(report, goal);
-            }
-            Ok(None) => *member = Probed { responds: true, ..Probed::default() },
+            Ok(report) => member.update(report, goal),
             Err(_) => {
                 (member.responds, member.failed) = (false, Some(Instant::now()));
                 member.goal_before = None;
@@ -132,7 +142,7 @@ impl Prober {
         }
     }
 
-    async fn ask(&self, id: u64) -> Result<Option<Report>, PeerError> {
+    async fn ask(&self, id: u64) -> Result<Report, PeerError> {
         let link = self.peers.link(id);
         // The connection for entries is kept open as well, so that a new leader need not wait for it.
         let (connection, _) = tokio::join!(link.connection(Lane::Control), link.connection(Lane::Entries));
@@ -144,7 +154,7 @@ impl Prober {
 
     /// Builds this member's response to a probe from the member `caller`.
     pub fn report(&self, caller: u64) -> Report {
-        let (own, metrics) = (&self.integrity, self.raft.metrics());
+        let (own, metrics, unreachable) = (&self.integrity, self.raft.metrics(), self.unreachable());
         let metrics = metrics.borrow_watched();
         let stalled_at = *own.stalled_at.borrow();
         let members = &metrics.committed_membership_config;
@@ -167,7 +177,17 @@ impl Prober {
             format: COMPACT_FORMAT,
             repairs: own.repairs.list(),
             caller_urls: members.log_id().zip(urls),
+            unreachable: Some(unreachable),
         }
+    }
+
+    fn unreachable(&self) -> BTreeSet<u64> {
+        self.members.lock().iter().filter(|(_, member)| !member.responds).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether entries of the leader's log have waited for a whole probe interval, in which this member has applied none.
+    pub fn is_stuck(&self) -> bool {
+        self.members.lock().get(&self.peers.me.member).is_some_and(|own| own.is_stuck)
     }
 
     /// Returns the highest log index that the member `id` has reported as durably stored on its disk.
@@ -252,9 +272,11 @@ impl Prober {
     pub fn health(&self) -> Health {
         let me = self.peers.me.member;
         let (own, unknown) = (self.report(me), Probed::default());
+        let low = self.integrity.disk.members(|notice| notice.is_low);
         let health = |id| {
             let link = self.peers.link(id);
-            let (round_trip, responded) = (link.round_trip(), link.last_response());
+            let (round_trip, responded, is_incompatible) =
+                (link.round_trip(), link.last_response(), link.is_incompatible());
             let members = self.members.lock();
             let member = members.get(&id).unwrap_or(&unknown);
             let report = if id == me { &own } else { &member.report };
@@ -262,6 +284,9 @@ impl Prober {
                 id,
                 // A member that has just started replicates and serves before the next probe is due.
                 responds: id == me || member.responds || responded > member.failed,
+                cannot_reach: if id == me { Some(BTreeSet::new()) } else { cut_links(report, &members) },
+                is_incompatible,
+                is_disk_low: low.contains(&id),
                 round_trip,
                 lag_entries: member.lag_entries,
                 lag: member.lacks.map_or(Duration::ZERO, |(_, since)| since.elapsed()),
@@ -280,9 +305,43 @@ impl Prober {
     }
 }
 
+/// Returns the members that respond to this one, but not to the sender of `report`. Returns `None` if the report does not say, or may be older
+/// than the return of such a member.
+fn cut_links(report: &Report, members: &BTreeMap<u64, Probed>) -> Option<BTreeSet<u64>> {
+    let named = report.unreachable.as_ref()?.iter();
+    let responding =
+        named.filter_map(|id| Some((*id, members.get(id).filter(|member| member.responds)?.responds_since?)));
+    responding.map(|(id, since)| (since.elapsed() > limits::VIEWS_SETTLE).then_some(id)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn link_counts_as_cut_only_once_its_target_has_responded_for_a_while() {
+        let mut members = BTreeMap::from([(2, Probed::default()), (3, Probed::default())]);
+        members.get_mut(&2).unwrap().update(Report::default(), 0);
+        let naming = |id| Report { unreachable: Some([id].into()), ..Report::default() };
+        assert_eq!(cut_links(&Report::default(), &members), None, "the last release names nobody");
+        assert_eq!(cut_links(&naming(3), &members), Some([].into()), "3 is down");
+        assert_eq!(cut_links(&naming(2), &members), None);
+        tokio::time::advance(2 * limits::VIEWS_SETTLE).await;
+        assert_eq!(cut_links(&naming(2), &members), Some([2].into()));
+        members.get_mut(&2).unwrap().update(Report { process: 1, ..Report::default() }, 0);
+        assert_eq!(cut_links(&naming(2), &members), None, "2 has restarted");
+    }
+
+    #[test]
+    fn member_is_stuck_only_while_entries_wait_and_it_applies_none() {
+        let mut member = Probed::default();
+        for (goal, applied, expected) in
+            [(5, 5, false), (5, 5, false), (9, 5, false), (9, 5, true), (20, 6, false), (6, 6, false)]
+        {
+            member.update(Report { applied, ..Report::default() }, goal);
+            assert_eq!(member.is_stuck, expected, "{applied} of {goal}");
+        }
+    }
 
     /// self-repair.md: "a voter must also have applied what the leader had about two seconds earlier".
     #[test]

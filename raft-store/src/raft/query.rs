@@ -1,11 +1,10 @@
 //! The queries that members send each other about their health and their data.
 //!
-//! A query is sent as the body of a `Members` call, because an unknown kind of call would make a member of version 0.3 close the
-//! connection. Such a member ignores the body and responds with its member list, which reveals its version.
-//!
-//! A field that a later version adds must be optional. A response that does not parse is taken to come from version 0.3, and the leader
-//! then replicates to that member without verifying the member's log.
+//! A query is sent as the body of a `Members` call. A field that a later version adds must be optional, because a member whose response does
+//! not parse gets no replication.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -33,8 +32,7 @@ pub enum Query {
         cause: String,
     },
     Repair(RepairOrder),
-    /// Tells the member that it has lost entries that it had acknowledged, and that the leader is sending them again. Version 0.4 ignores
-    /// this query.
+    /// Tells the member that it has lost entries that it had acknowledged, and that the leader is sending them again.
     CatchUp {
         cause: String,
         /// The leader's newest committed entry.
@@ -80,12 +78,15 @@ pub struct Report {
     pub missing_bytes: u64,
     #[serde(default)]
     pub copy_shortage_bytes: u64,
-    /// The newest data directory format that the responding program can read. Version 0.4 does not report it.
+    /// The newest data directory format that the responding program can read.
     #[serde(default)]
     pub format: u32,
     pub repairs: Vec<Repair>,
     /// The log id of the committed membership, and the peer URLs that this membership lists for the member that sent the probe.
     pub caller_urls: Option<(LogId, Vec<String>)>,
+    /// The members that did not respond to this member's last probe. Version 0.6 does not report them.
+    #[serde(default)]
+    pub unreachable: Option<BTreeSet<u64>>,
 }
 
 /// A log index that a member has reported as durable on its disk. Its log must not end before this index, unless a repair has replaced its
@@ -128,15 +129,16 @@ impl Query {
         (from != 0 && kind == Kind::Members).then(|| serde_json::from_slice(body).ok())?
     }
 
-    /// Sends the query and returns the response, or `None` if the member's version is too old to understand it.
-    pub async fn ask<T: DeserializeOwned>(
-        &self,
-        connection: &Connection,
-        timeout: Duration,
-    ) -> Result<Option<T>, PeerError> {
+    /// Sends the query and returns the response.
+    pub async fn ask<T: DeserializeOwned>(&self, connection: &Connection, timeout: Duration) -> Result<T, PeerError> {
         let call = connection.start(Kind::Members, json(self).map_err(PeerError::Failed)?)?;
         let response = tokio::time::timeout(timeout, call).await.map_err(|_| PeerError::Timeout)??;
-        Ok(serde_json::from_slice(&response).ok())
+        serde_json::from_slice(&response).map_err(|error| {
+            if !connection.is_incompatible.swap(true, Ordering::Relaxed) {
+                tracing::error!(%error, "a member's response does not parse: check its version");
+            }
+            PeerError::Incompatible
+        })
     }
 }
 

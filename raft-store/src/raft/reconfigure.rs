@@ -112,7 +112,7 @@ impl Reconfigure {
     /// Returns the current membership, and what the leader knows about each member: how far its log matches, and whether it has responded
     /// recently. Fails if this member is not the leader.
     pub fn look(&self, raft: &Raft) -> Result<(Membership, Facts), Error> {
-        let useful = self.prober.useful().iter().map(|member| member.id).collect();
+        let health = self.prober.useful();
         let stalled = self.prober.stalled();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -146,7 +146,8 @@ impl Reconfigure {
             last_index: metrics.last_log_index.unwrap_or(0),
             matched: matched.collect(),
             active,
-            useful,
+            useful: health.iter().map(|member| member.id).collect(),
+            health,
             stalled,
         };
         Ok((metrics.membership_config.membership().clone(), facts))

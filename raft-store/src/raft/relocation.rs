@@ -57,8 +57,10 @@ async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     }
     let link = prober.peers.link(member);
     let connection = link.separate_connection().await.ok()?;
-    let report = Query::Report.ask(&connection, link.timers.response_timeout()).await;
-    report.ok().map(Option::unwrap_or_default)
+    match Query::Report.ask(&connection, link.timers.response_timeout()).await {
+        Err(PeerError::Incompatible) => Some(Report::default()),
+        report => report.ok(),
+    }
 }
 
 /// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs, if the member does not

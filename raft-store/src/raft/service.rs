@@ -7,14 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::divergence::contradicts;
 use super::election::Election;
 use super::failover::Failover;
 use super::hash_check::HashCheck;
@@ -32,11 +30,11 @@ use crate::command::Origin;
 use crate::disk::Disk;
 use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::hash;
-use crate::peer::{Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response};
+use crate::peer::{Appended, Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response};
 use crate::raise::raise;
 use crate::repair::Defect;
 use crate::store::leader_leases::{LeaderLeases, encode_time_to_live};
-use crate::store::read_index::ReadIndex;
+use crate::store::read_index::{Pace, ReadIndex, Request};
 use crate::threads::spawn_blocking;
 use crate::{Error, HashKvResponse, limits};
 
@@ -47,6 +45,8 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub struct AboutLease {
     pub id: i64,
     pub keys: bool,
+    #[serde(default)]
+    pub pace: Pace,
 }
 
 /// The information about the cluster that is sent to a process that wants to join.
@@ -105,7 +105,10 @@ impl Service for PeerService {
             }
             Kind::Propose => self.propose(body).await,
             Kind::ReadIndex => self.read_index(from, &body).await,
-            Kind::KeepAlive => json(&self.leases.keep_alive(parse::<AboutLease>(&body)?.id).await?.ttl),
+            Kind::KeepAlive => {
+                let lease: AboutLease = parse(&body)?;
+                json(&self.leases.keep_alive(lease.id, lease.pace).await?.ttl)
+            }
             Kind::TimeToLive => {
                 let lease: AboutLease = parse(&body)?;
                 let response = self.leases.time_to_live(lease.id, lease.keys).await?;
@@ -129,6 +132,14 @@ impl Service for PeerService {
             }
             Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => self.receive_snapshot(kind, body).await,
             _ => Err(Error::Storage(format!("{kind:?} is not a call"))),
+        }
+    }
+
+    fn is_routine(&self, kind: Kind, response: &[u8]) -> bool {
+        match kind {
+            Kind::Append => response == encode_append_response(&Appended::Success),
+            Kind::Propose => json(&Verdict::Accepted).is_ok_and(|accepted| response == accepted),
+            _ => false,
         }
     }
 
@@ -192,9 +203,10 @@ impl PeerService {
     }
 
     async fn read_index(&self, from: u64, body: &[u8]) -> Reply {
-        let index = self.reads.index().await?;
-        // A caller in another term has not been verified by this leader. Version 0.3 names no term.
-        if parse::<u64>(body).is_ok_and(|term| term != self.raft.metrics().borrow_watched().current_term) {
+        let request = Request::decode(body);
+        let index = self.reads.at(request.pace).index().await?;
+        // A caller in another term has not been verified by this leader. A survey names no term, and reads nothing.
+        if request.term.is_some_and(|term| term != self.raft.metrics().borrow_watched().current_term) {
             return Err(Error::LeaderChanged);
         }
         // A reader waits there until the member knows that this is committed.
@@ -202,39 +214,28 @@ impl PeerService {
         json(&index)
     }
 
-    /// Stops this member if the leader's request would replace log entries that the member has already applied. A leader that runs Xebec
-    /// 0.3 does not make this check itself.
-    fn check_history(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Error> {
-        let committed = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.local_committed.filter(|_| request.vote.leader_id.term >= metrics.current_term)
-        };
-        let mut ids = request.entries.iter().map(|entry| entry.log_id).chain(request.leader_commit);
-        let Some(committed) = committed.filter(|committed| ids.any(|id| contradicts(*committed, id))) else {
-            return Ok(());
-        };
-        self.prober.integrity.end(format!("the data has diverged: the leader does not have entry {}, which this member has applied; upgrade the leader, or remove this member and add it again", committed.index));
-        Err(Error::Corrupt)
-    }
-
     async fn append(&self, body: Bytes) -> Reply {
         let request = decode_append(body).map_err(malformed)?;
-        self.check_history(&request)?;
         // One that was deposed is not the leader that is heard of.
         if request.vote >= self.raft.server_metrics().borrow_watched().vote {
             self.heard.send_replace(Instant::now());
         }
         // Entries would pile up in memory. The leader sends them again.
-        if self.disk.is_waiting() || self.disk.hung().is_some() {
+        if self.disk.is_stuck() {
             return no_space(limits::HEARTBEAT).await;
         }
         // A stalled member purges nothing, so its log would use up the reserve.
         if !request.entries.is_empty() && self.prober.integrity.is_stalled() && self.disk.status().is_low {
             return no_space(limits::HEARTBEAT).await;
         }
-        let response = self.raft.append_entries(request).await;
-        response.map(|response| encode_append_response(&response.into())).map_err(|_| Error::Stopped)
+        tokio::select! {
+            biased;
+            response = self.raft.append_entries(request) => {
+                response.map(|response| encode_append_response(&response.into())).map_err(|_| Error::Stopped)
+            }
+            // The leader purges no entry for which it awaits a response.
+            () = self.prober.found_disk_stuck.notified() => Err(Error::NoSpace),
+        }
     }
 
     async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {

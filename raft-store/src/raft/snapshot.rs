@@ -61,10 +61,16 @@ pub struct SnapshotState {
 }
 
 impl SnapshotState {
-    /// Returns whether a member that is receiving a snapshot needs the log entries after it, in which case nothing may be purged now.
+    /// Returns whether a member that is receiving a snapshot, or is about to resume that, needs the log entries after it. Nothing may be
+    /// purged then.
     pub fn holds_log(&self) -> bool {
         self.sending.as_ref().is_some_and(|source| {
-            Arc::strong_count(source) > 1 && source.progressed.lock().elapsed() < limits::SNAPSHOT_HOLDS_LOG
+            let progressed = *source.progressed.lock();
+            if Arc::strong_count(source) > 1 {
+                progressed.unwrap_or(source.created).elapsed() < limits::SNAPSHOT_HOLDS_LOG
+            } else {
+                progressed.is_some_and(|at| at.elapsed() < limits::SNAPSHOT_AWAITS_RESUMPTION)
+            }
         })
     }
 }
@@ -98,7 +104,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let mut kept = self.kept.lock();
         // A state that was installed meanwhile is newer.
         if kept.durable.as_ref().map(|meta| meta.last_log_id) < Some(meta.last_log_id) {
-            *kept = SnapshotState { durable: Some(meta.clone()), sending: None };
+            // A transfer may have begun during the flush.
+            let (is_held, index) = (kept.holds_log(), meta.last_log_id.map(|id| id.index));
+            kept.sending.take_if(|source| !is_held || Some(source.header.index) < index);
+            kept.durable = Some(meta.clone());
         }
         Ok(RaftSnapshot { meta, snapshot: StateSnapshot::Durable })
     }

@@ -237,7 +237,7 @@ async fn large_value_travels_once_and_arrives_without_a_reference() {
 
 /// self-repair.md: "The leader keeps its log while the transfer progresses".
 #[tokio::test(flavor = "multi_thread")]
-async fn log_is_held_only_for_a_transfer_that_runs_and_progresses() {
+async fn log_is_held_only_for_a_transfer_that_progresses_or_may_resume() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     put(&store, "k", b"v").await;
@@ -245,7 +245,17 @@ async fn log_is_held_only_for_a_transfer_that_runs_and_progresses() {
     let source = snapshot.source().unwrap();
     let state = super::snapshot::SnapshotState { durable: None, sending: Some(source.clone()) };
     assert!(state.holds_log());
-    *source.progressed.lock() -= limits::SNAPSHOT_HOLDS_LOG;
+    *source.progressed.lock() = Some(source.created - limits::SNAPSHOT_HOLDS_LOG);
     assert!(!state.holds_log());
+    // Nothing else holds this source, as between two attempts.
+    let idle = crate::snapshot::Source::new(1, 1, store.view()).unwrap().unwrap();
+    let now = idle.created;
+    let state = super::snapshot::SnapshotState { durable: None, sending: Some(idle.into()) };
+    for (progressed, holds) in
+        [(None, false), (Some(now), true), (Some(now - limits::SNAPSHOT_AWAITS_RESUMPTION), false)]
+    {
+        *state.sending.as_ref().unwrap().progressed.lock() = progressed;
+        assert_eq!(state.holds_log(), holds, "{progressed:?}");
+    }
     store.shutdown().await;
 }

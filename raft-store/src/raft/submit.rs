@@ -2,7 +2,6 @@
 //! outcome.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason};
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::state_machine::StateMachine;
 use super::types::{Proposal, TypeConfig};
-use crate::peer::{Kind, Peers, encode_proposal};
+use crate::peer::{Kind, Lane, Peers, encode_proposal};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type LeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
@@ -53,16 +52,14 @@ pub async fn submit_here(raft: &Raft, term: u64, proposal: Proposal) -> Verdict 
     }
 }
 
-/// Submits a proposal to a remote leader.
-pub async fn submit_there(
-    peers: &Arc<Peers>,
-    leader: u64,
-    term: u64,
-    proposal: &Proposal,
-    timeout: Duration,
-) -> Verdict {
-    let body = encode_proposal(term, proposal);
-    match peers.link(leader).call(Kind::Propose, body, timeout).await {
+/// Submits a proposal to a remote leader. The leader need not report a success, which this member sees when it applies the entry. So the
+/// call may never return.
+pub async fn submit_there(peers: &Arc<Peers>, leader: u64, term: u64, proposal: &Proposal) -> Verdict {
+    let call = async {
+        let connection = peers.link(leader).connection(Lane::Entries).await?;
+        connection.start_quietly(Kind::Propose, encode_proposal(term, proposal))?.await
+    };
+    match call.await {
         Ok(response) => serde_json::from_slice(&response).unwrap_or(Verdict::Unknown),
         Err(error) if error.is_unsent() => Verdict::Refused,
         Err(_) => Verdict::Unknown,

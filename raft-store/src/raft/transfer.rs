@@ -53,6 +53,10 @@ pub async fn send(
     vote: Vote,
     source: &Arc<Source>,
 ) -> Result<SnapshotResponse, PeerError> {
+    // The attempt would keep this member from purging its log.
+    if verifier.has_hung_disk(link.id) {
+        return Err(PeerError::Unreachable("its disk hangs".to_owned()));
+    }
     let connection = link.separate_connection().await?;
     match verifier.verify(link.id, &connection, vote).await {
         Ok(()) => {}
@@ -91,7 +95,7 @@ pub async fn send(
             && let Some(response) = timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await?
         {
             response?;
-            *source.progressed.lock() = std::time::Instant::now();
+            *source.progressed.lock() = Some(std::time::Instant::now());
         }
     }
     while let Some(response) = timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await? {
@@ -100,6 +104,7 @@ pub async fn send(
     let end = End { id: source.id, vote };
     let end = serde_json::to_vec(&end).expect("it is JSON").into();
     let response = timed(INSTALL_TIMEOUT, connection.start(Kind::SnapshotEnd, end)?).await?;
+    *source.progressed.lock() = None;
     serde_json::from_slice(&response).map_err(|_| PeerError::Broken)
 }
 
@@ -108,7 +113,7 @@ pub async fn send(
 /// The member may have the snapshot already, because openraft drops the response when the membership changes. Or it may follow a newer
 /// leader, whose transfer this one would displace again and again: a leader with a hung disk cannot step down.
 async fn vote_if_needless(connection: &Connection, vote: Vote, last: LogId) -> Result<Option<Vote>, PeerError> {
-    let summary = Query::Log.ask::<LogSummary>(connection, CHUNK_TIMEOUT).await?.unwrap_or_default();
+    let summary: LogSummary = Query::Log.ask(connection, CHUNK_TIMEOUT).await?;
     // An append counts as a heartbeat, so one in every attempt would keep a leader that tries to leave.
     if summary.term() <= vote.leader_id.term && summary.last.is_none_or(|mark| mark.id < last) {
         return Ok(None);
@@ -158,7 +163,7 @@ pub struct Incoming {
 
 struct Transfer {
     id: u64,
-    /// The size of the snapshot in bytes, with its references resolved. A leader of version 0.4 announces none.
+    /// The size of the snapshot in bytes, with its references resolved.
     size: u64,
     /// The disk space in bytes that the state takes at most. Only a leader that can compress announces it.
     copy_bytes: Option<u64>,
@@ -173,7 +178,7 @@ impl Incoming {
     /// Begins or resumes receiving a snapshot, and responds with [`Begun`]. A member receives one snapshot at a time.
     pub async fn begin(&self, body: Bytes) -> Reply {
         let id = take_u64(&body, 0)?;
-        let size = take_u64(&body, 8).unwrap_or(0);
+        let size = take_u64(&body, 8)?;
         let copy_bytes = take_u64(&body, 16).ok();
         let folder = self.folder.clone();
         let begun = self.with_transfer(move |transfer| {
@@ -295,7 +300,7 @@ mod tests {
         }
     }
 
-    async fn ask(follower: Follower, vote: Vote, last: LogId) -> Option<Vote> {
+    async fn connect(follower: Follower) -> (Connection, tokio::task::JoinSet<()>) {
         let me = LocalMember { cluster: 1, member: 2, incarnation: 0 };
         let runtime = tokio::runtime::Handle::current();
         let config = Config::new("unused");
@@ -305,11 +310,24 @@ mod tests {
         let (near, far) = tokio::io::duplex(4096);
         let listener: Box<dyn PeerListener> = Box::new(OneStream(Some(Box::new(far))));
         let service: Arc<dyn Service> = Arc::new(follower);
-        let _servers = serve_all(vec![listener], &peers, &service);
+        let servers = serve_all(vec![listener], &peers, &service);
         let hello = Hello::to_member(LocalMember { member: 1, ..me }, me.member, 0);
         let connection =
             Connection::open(Box::new(near), &hello, &runtime, CHUNK_TIMEOUT, peers.metrics_of(&hello)).await;
-        vote_if_needless(&connection.unwrap(), vote, last).await.unwrap()
+        (connection.unwrap(), servers)
+    }
+
+    async fn ask(follower: Follower, vote: Vote, last: LogId) -> Option<Vote> {
+        let (connection, _servers) = connect(follower).await;
+        vote_if_needless(&connection, vote, last).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn response_that_does_not_parse_is_an_error_and_marks_its_connection() {
+        let (connection, _servers) = connect(Follower { summary: LogSummary::default(), appended: None }).await;
+        let report = Query::Report.ask::<crate::raft::query::Report>(&connection, CHUNK_TIMEOUT).await;
+        assert!(matches!(report, Err(PeerError::Incompatible)), "{report:?}");
+        assert!(connection.is_incompatible.load(std::sync::atomic::Ordering::Relaxed));
     }
 
     #[tokio::test]

@@ -63,12 +63,16 @@ impl Verifier {
         Ok(())
     }
 
+    /// Returns whether `member` has reported that its disk hangs.
+    pub fn has_hung_disk(&self, member: u64) -> bool {
+        let members = self.prober.get().map(|prober| prober.health().members).unwrap_or_default();
+        members.iter().any(|one| one.id == member && one.responds && one.disk_hung.is_some())
+    }
+
     async fn inspect(&self, member: u64, connection: &Connection, vote: Vote) -> Result<(), Unverified> {
         let prober = self.prober.get().ok_or_else(|| held_back("Raft is starting"))?;
         let (log, known) = (&prober.integrity.log, acknowledged(prober, member, vote));
-        let Some(summary) = Query::Log.ask::<LogSummary>(connection, PEER_RESPONSE_TIMEOUT).await? else {
-            return Ok(());
-        };
+        let summary: LogSummary = Query::Log.ask(connection, PEER_RESPONSE_TIMEOUT).await?;
         let awaits_repair = summary.condition == Condition::AwaitsRepair;
         if (summary.may_move || awaits_repair) && move_is_uncommitted(&prober.raft, member) {
             return Err(held_back("its new address is not committed yet"));

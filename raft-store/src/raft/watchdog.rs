@@ -20,14 +20,23 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
     let mut damaged_since = None;
     loop {
         sleep(limits::DISK_LOOK_INTERVAL).await;
-        check_log(prober).await;
-        let repairs = own.repairs.clone();
-        let deleted = spawn_blocking(move || repairs.check_directory()).await;
         let engine = view.load().snapshot.engine().clone();
-        let damage = deleted.unwrap_or_default().or_else(|| engine.damage().cloned());
+        let (log, repairs, measured) = (own.log.clone(), own.repairs.clone(), engine.clone());
+        let has_others = own.log.durable_commit() > 0 && prober.raft.voter_ids().count() > 1;
+        // One job, because each wakes two threads.
+        let look = move || {
+            repairs.forget_deleted();
+            if has_others {
+                repairs.note_other_members();
+            }
+            (log.restore_deleted(), repairs.check_directory(), measured.copy_bytes())
+        };
+        let Ok((restored, deleted, copy_bytes)) = spawn_blocking(look).await else {
+            continue;
+        };
+        note_restored_log(prober, restored).await;
+        let damage = deleted.or_else(|| engine.damage().cloned());
         own.damage.lock().clone_from(&damage);
-        let measured = engine.clone();
-        let copy_bytes = spawn_blocking(move || measured.copy_bytes()).await.unwrap_or_default();
         own.copy_bytes.store(copy_bytes, Ordering::Relaxed);
         damaged_since = damage.as_ref().and(damaged_since.or(Some(Instant::now())));
         // The others hear of the damage first. Two members that are hit at once must not count on each other.
@@ -45,26 +54,17 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
     }
 }
 
-/// Recreates any deleted Raft log segments from the files that are still open. If the log has lost entries, the member stops, because it no
-/// longer has entries that it has acknowledged.
-async fn check_log(prober: &Prober) {
+/// Acts on the attempt to recreate deleted Raft log segments from the files that are still open. If the log has lost entries, the member
+/// stops, because it no longer has entries that it has acknowledged.
+async fn note_restored_log(prober: &Prober, restored: std::io::Result<bool>) {
     const WRITTEN_BACK: &str = "files of the Raft log (*.log) were deleted, and were written back from the open files";
     let own = &prober.integrity;
-    let (log, repairs) = (own.log.clone(), own.repairs.clone());
-    let has_others = own.log.durable_commit() > 0 && prober.raft.voter_ids().count() > 1;
-    let check = move || {
-        repairs.forget_deleted();
-        if has_others {
-            repairs.note_other_members();
-        }
-        log.restore_deleted()
-    };
-    match spawn_blocking(check).await {
-        Ok(Ok(true)) => {
+    match restored {
+        Ok(true) => {
             tracing::error!("{WRITTEN_BACK}; they hold the store's data and must not be deleted");
             own.record(WRITTEN_BACK.to_owned()).await;
         }
-        Ok(Err(error)) => match error.downcast::<Damage>() {
+        Err(error) => match error.downcast::<Damage>() {
             Ok(damage) => own.end_for_repair(Defect::Unreadable, &damage.to_string()),
             Err(error) if is_bad_block(&error) => {
                 own.end_for_repair(Defect::Unreadable, &format!("the log is damaged: {error}"))
@@ -73,7 +73,7 @@ async fn check_log(prober: &Prober) {
                 tracing::error!(%error, "failed to check the files of the Raft log, or to write deleted ones back; retrying")
             }
         },
-        Ok(Ok(false)) | Err(_) => {}
+        Ok(false) => {}
     }
 }
 

@@ -3,11 +3,11 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
@@ -19,37 +19,27 @@ use crate::raft::query::{LogSummary, Query, RepairOrder, Report, json};
 const FIRST_ADVICE: Duration = Duration::from_secs(10);
 const ADVICE_PERIOD: Duration = Duration::from_secs(60);
 
-/// Says who has recently contacted a member while it waits for a leader to repair its data: nobody, another member, or a leader that is too
-/// old to repair it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Contact {
-    Nobody,
-    Member,
-    /// The caller is a leader that runs version 0.3 or older, and therefore cannot repair this member.
-    OldLeader,
-}
-
 struct Waiting {
     report: Report,
     summary: LogSummary,
     /// The time after which any vote that this member granted before it lost its data is too old to elect a leader.
     votes_expire: Instant,
-    contact: Mutex<Contact>,
+    was_called: AtomicBool,
     orders: mpsc::Sender<RepairOrder>,
 }
 
-/// Waits until a leader orders the repair of this member's data, and returns that order as `Break`. Meanwhile it calls `next` periodically.
-/// If `next` returns an action other than waiting, that action is returned as `Continue`.
+/// Waits until a leader orders the repair of this member's data, and returns that order as `Break`. Meanwhile it calls `next` periodically,
+/// with whether a member has called since the last time. If `next` returns an action other than waiting, that action is returned as `Continue`.
 pub async fn await_leader(
     listeners: Vec<Box<dyn PeerListener>>,
     peers: &Arc<Peers>,
     report: Report,
     summary: LogSummary,
-    mut next: impl FnMut(Contact) -> Action,
+    mut next: impl FnMut(bool) -> Action,
 ) -> ControlFlow<RepairOrder, Action> {
     let (orders, mut ordered) = mpsc::channel(1);
     let votes_expire = Instant::now() + peers.timers.vote_timeout();
-    let waiting = Arc::new(Waiting { report, summary, votes_expire, contact: Mutex::new(Contact::Nobody), orders });
+    let waiting = Arc::new(Waiting { report, summary, votes_expire, was_called: AtomicBool::new(false), orders });
     let service: Arc<dyn Service> = waiting.clone();
     let mut servers = serve_all(listeners, peers, &service);
     let mut period = peers.timers.vote_timeout() + FIRST_ADVICE;
@@ -57,8 +47,7 @@ pub async fn await_leader(
         if let Ok(Some(order)) = timeout(period, ordered.recv()).await {
             break ControlFlow::Break(order);
         }
-        let contact = std::mem::replace(&mut *waiting.contact.lock(), Contact::Nobody);
-        match next(contact) {
+        match next(waiting.was_called.swap(false, Ordering::Relaxed)) {
             Action::AwaitRepair => period = ADVICE_PERIOD,
             other => break ControlFlow::Continue(other),
         }
@@ -70,8 +59,7 @@ pub async fn await_leader(
 #[async_trait]
 impl Service for Waiting {
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply {
-        let mut contact = self.contact.lock();
-        *contact = (*contact).max(if kind == Kind::Append { Contact::OldLeader } else { Contact::Member });
+        self.was_called.store(true, Ordering::Relaxed);
         match Query::parse(from, kind, &body) {
             Some(Query::Report) => json(&self.report),
             Some(Query::Log) if Instant::now() >= self.votes_expire => json(&self.summary),

@@ -35,8 +35,9 @@ pub struct Source {
     /// A random id by which the receiver of the snapshot recognizes this particular byte stream, and distinguishes it from other snapshots.
     pub id: u64,
     pub header: Header,
-    /// When the source was created, or a receiver last accepted a part of it.
-    pub progressed: Mutex<Instant>,
+    pub created: Instant,
+    /// When a receiver last accepted a part of the snapshot, unless none has or its transfer is complete.
+    pub progressed: Mutex<Option<Instant>>,
     view: Arc<Applied>,
     size: OnceLock<u64>,
 }
@@ -70,7 +71,8 @@ impl Source {
         Ok(Some(Self {
             id: rand::rng().random(),
             header,
-            progressed: Mutex::new(Instant::now()),
+            created: Instant::now(),
+            progressed: Mutex::default(),
             view,
             size: OnceLock::new(),
         }))

@@ -45,7 +45,7 @@ impl Store {
     }
 
     /// Returns the bytes that count against the quota.
-    pub(super) fn used_bytes(&self) -> u64 {
+    pub fn used_bytes(&self) -> u64 {
         let view = self.inner.view.load();
         let engine = view.snapshot.engine();
         match usage::load(&**engine) {
@@ -53,6 +53,11 @@ impl Store {
             // The state is damaged, which the watchdog reports.
             Ok(None) | Err(_) => engine.size().1,
         }
+    }
+
+    /// Returns a counter of the bytes that writes have added to [`Self::used_bytes`]. Only its differences have a meaning.
+    pub fn written_bytes(&self) -> u64 {
+        usage::ADDED.load(&self.inner.view.load().snapshot).ok().flatten().unwrap_or(0)
     }
 
     /// Returns the status of this member's disk.

@@ -26,7 +26,6 @@ pub struct Driver {
     pub leadership: watch::Receiver<Leadership>,
     /// Whether this member is the only voter.
     pub sole_voter: Arc<AtomicBool>,
-    pub request_timeout: Duration,
     /// The delay before a batch is submitted again to a leader that rejected it, if that member is still the leader.
     pub retry: Duration,
 }
@@ -138,8 +137,7 @@ impl Driver {
 
     fn submit(&self, submission: Submission) -> Submitted {
         let (raft, peers) = (self.raft.clone(), self.peers.clone());
-        let (timeout, retry) = (self.request_timeout, self.retry);
-        let leadership = self.leadership.clone();
+        let (proposals, leadership, retry) = (self.proposals.clone(), self.leadership.clone(), self.retry);
         Box::pin(async move {
             let Target { leader, term } = submission.target;
             let verdict = if leader == peers.me.member {
@@ -149,9 +147,13 @@ impl Driver {
                     if submission.repeated {
                         tokio::time::sleep(retry).await;
                     }
-                    submit_there(&peers, leader, term, &submission.proposal, timeout).await
+                    submit_there(&peers, leader, term, &submission.proposal).await
                 };
-                within_term(&leadership, term, call).await.unwrap_or(Verdict::Unknown)
+                tokio::select! {
+                    biased;
+                    () = proposals.settled(submission.sequence) => Verdict::Unknown,
+                    verdict = within_term(&leadership, term, call) => verdict.unwrap_or(Verdict::Unknown),
+                }
             };
             (submission, verdict)
         })

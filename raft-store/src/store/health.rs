@@ -14,6 +14,15 @@ impl Store {
         self.inner.node.prober.health()
     }
 
+    /// Returns whether the store would commit a write that may use its [reserve](Self::with_reserve): it has a quorum and no alarm, and its
+    /// log makes progress or is idle. This writes nothing, and notices a change within a few seconds.
+    pub fn commits(&self) -> bool {
+        self.leader().leader.is_some()
+            && self.inner.view.load().alarms.list().is_empty()
+            && !self.inner.disk.is_stuck()
+            && !self.inner.node.prober.is_stuck()
+    }
+
     /// Waits until this member's state hash has been compared with those of the other members for the first time (see [`crate::Options`]),
     /// but no longer than [`limits::HASH_CHECK_AT_START`]. If the member must stop, this never returns and [`Store::ended`] returns
     /// instead.

@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use super::lessor::Lessor;
-use super::read_index::ReadIndex;
+use super::read_index::{Pace, ReadIndex};
 use crate::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
 use crate::mvcc::apply::attached_keys;
 use crate::raft::Applied;
@@ -20,8 +20,8 @@ pub struct LeaderLeases {
 
 impl LeaderLeases {
     /// Renews a lease. The returned `ttl` is 0 if the lease does not exist or is being revoked.
-    pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        self.reads.wait_as_leader().await?;
+    pub async fn keep_alive(&self, id: i64, pace: Pace) -> Result<LeaseKeepAliveResponse, Error> {
+        self.reads.at(pace).wait_as_leader().await?;
         let ttl = self.lessor.renew(id).unwrap_or(0);
         Ok(LeaseKeepAliveResponse { revision: self.view.load().horizon.revision, id, ttl })
     }

@@ -5,13 +5,14 @@ use futures::{FutureExt, TryFutureExt};
 use rand::Rng;
 
 use super::leader_leases::decode_time_to_live;
+use super::read_index::Pace;
 use crate::command::{Command, Outcome};
 use crate::peer::Kind;
 use crate::raft::AboutLease;
 use crate::*;
 
-fn about(id: i64, keys: bool) -> Bytes {
-    let about = AboutLease { id, keys };
+fn about(id: i64, keys: bool, pace: Pace) -> Bytes {
+    let about = AboutLease { id, keys, pace };
     serde_json::to_vec(&about).expect("it is JSON").into()
 }
 
@@ -45,9 +46,9 @@ impl Store {
     /// Renews a lease on the leader. The response has a `ttl` of 0 if the lease does not exist or is being revoked.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let leases = &self.inner.leases;
-        let here = || leases.keep_alive(id).map_ok(|response| response.ttl).boxed();
+        let here = || leases.keep_alive(id, self.pace).map_ok(|response| response.ttl).boxed();
         let decode = |reply: Bytes| serde_json::from_slice(&reply).ok();
-        let body = about(id, false);
+        let body = about(id, false, self.pace);
         let ttl = self.inner.to_leader.ask(Kind::KeepAlive, body, here, decode).await?;
         Ok(LeaseKeepAliveResponse { revision: self.revision(), id, ttl })
     }
@@ -58,7 +59,7 @@ impl Store {
         let leases = &self.inner.leases;
         let here = || leases.time_to_live(id, keys).boxed();
         let decode = |reply| decode_time_to_live(reply).ok();
-        let body = about(id, keys);
+        let body = about(id, keys, Pace::AtOnce);
         self.inner.to_leader.ask(Kind::TimeToLive, body, here, decode).await
     }
 

@@ -71,12 +71,8 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
         await_lead(leadership.clone()).await?;
     }
     background.push(shared.settle_quota(read_index.clone(), config.heartbeat));
-    let to_leader = ToLeader {
-        peers: node.peers.clone(),
-        leadership: leadership.clone(),
-        timeout: config.request_timeout(),
-        retry: config.heartbeat,
-    };
+    let (timeout, retry) = (config.request_timeout(), config.heartbeat);
+    let to_leader = ToLeader { peers: node.peers.clone(), leadership: leadership.clone(), timeout, retry };
     let inner = Inner {
         node,
         view: shared.view,
@@ -88,7 +84,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
         lessor: shared.lessor,
         leases,
         to_leader,
-        response_budget: ResponseBudget::new(config.request_timeout()),
+        response_budget: ResponseBudget::new(timeout),
         leadership,
         cleaned,
         defragmenting: Arc::default(),
@@ -106,6 +102,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
         extra_request_bytes: 0,
         extra_txn_ops: 0,
         max_delay: Duration::ZERO,
+        pace: Default::default(),
         auth_version: crate::mvcc::auth::TRUSTED,
     })
 }

@@ -87,6 +87,8 @@ struct InFlight {
     term: u64,
     proposal: Proposal,
     callers: Vec<Caller>,
+    /// Wakes [`Proposals::settled`] when it is dropped with the batch.
+    on_drop: Option<oneshot::Sender<()>>,
 }
 
 impl Proposals {
@@ -186,7 +188,13 @@ impl Proposals {
         let origin = Origin { member: self.member, boot: self.boot, sequence };
         let proposal = Proposal::from(Batch { origin, commands });
         // Before the queue is let go of: whoever closes it finds the batch in one place or the other.
-        self.in_flight.lock().batches.push_back(InFlight { sequence, term, proposal: proposal.clone(), callers });
+        self.in_flight.lock().batches.push_back(InFlight {
+            sequence,
+            term,
+            proposal: proposal.clone(),
+            callers,
+            on_drop: None,
+        });
         Some(proposal)
     }
 
@@ -285,6 +293,16 @@ impl Proposals {
             self.refused(sequence);
         }
         !lost
+    }
+
+    /// Waits until the batch with this sequence number is no longer in flight: it was applied, was queued again, or has timed out.
+    pub(super) async fn settled(&self, sequence: u64) {
+        let (on_drop, dropped) = oneshot::channel();
+        match self.in_flight.lock().batches.iter_mut().find(|batch| batch.sequence == sequence) {
+            Some(batch) => batch.on_drop = Some(on_drop),
+            None => return,
+        }
+        let _ = dropped.await;
     }
 
     /// Puts the commands of the `lost` batches back at the front of the proposal queue, in their original order. Commands whose callers no

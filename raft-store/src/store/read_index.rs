@@ -3,14 +3,17 @@
 //! Reads are confirmed in batches, called rounds. Reads that arrive during a round share the next one. A follower's round is one request to
 //! the leader, which merges it into its own round. A sole voter needs no round: it acknowledges a write only after the write is visible in
 //! its own state, so while it leads, that state holds every acknowledged write.
+//!
+//! Each [`Pace`] has rounds of its own, so that no client's read waits behind one that takes its time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -20,6 +23,37 @@ use crate::raft::{StateMachine, TypeConfig, within_term};
 use crate::{Error, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// When the leader asks the followers to confirm a round. The proof is the same either way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pace {
+    #[default]
+    AtOnce,
+    /// With the next periodic heartbeat, which costs no further messages.
+    WithHeartbeat,
+}
+
+/// A member's request for the leader's read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub term: Option<u64>,
+    pub pace: Pace,
+}
+
+impl Request {
+    /// Writes the term as a JSON number. A space after it, which version 0.6 skips, stands for [`Pace::WithHeartbeat`].
+    fn encode(term: u64, pace: Pace) -> Bytes {
+        format!("{term}{}", if pace == Pace::WithHeartbeat { " " } else { "" }).into()
+    }
+
+    pub fn decode(body: &[u8]) -> Self {
+        let pace = if body.ends_with(b" ") { Pace::WithHeartbeat } else { Pace::AtOnce };
+        Self { term: serde_json::from_slice(body).ok(), pace }
+    }
+}
+
+/// The receiving ends of the queues of [`ReadIndex`], each with its pace.
+pub type Queues = [(Pace, mpsc::Receiver<Waiter>); 2];
 
 /// A caller that waits for a read-index round.
 pub enum Waiter {
@@ -36,15 +70,23 @@ pub struct ReadIndex {
     /// Whether this member is the only voter, so that no other member can depose it.
     sole_voter: Arc<AtomicBool>,
     leads: Arc<AtomicBool>,
-    waiters: mpsc::Sender<Waiter>,
+    /// The queues of waiters, by their pace.
+    waiters: [mpsc::Sender<Waiter>; 2],
+    pace: Pace,
 }
 
 impl ReadIndex {
-    /// Creates the handle through which linearizable reads request a read index. Also returns the receiving end of the queue of those
-    /// requests, which [`Rounds`] serves.
-    pub fn new(sole_voter: Arc<AtomicBool>, leads: Arc<AtomicBool>) -> (Self, mpsc::Receiver<Waiter>) {
-        let (waiters, receiver) = mpsc::channel(limits::MAX_QUEUED_READS);
-        (Self { sole_voter, leads, waiters }, receiver)
+    /// Creates the handle through which linearizable reads request a read index. Also returns the queues of those requests, each of
+    /// which [`Rounds`] must serve.
+    pub fn new(sole_voter: Arc<AtomicBool>, leads: Arc<AtomicBool>) -> (Self, Queues) {
+        let [(urgent, first), (patient, second)] = [(); 2].map(|()| mpsc::channel(limits::MAX_QUEUED_READS));
+        let reads = Self { sole_voter, leads, waiters: [urgent, patient], pace: Pace::AtOnce };
+        (reads, [(Pace::AtOnce, first), (Pace::WithHeartbeat, second)])
+    }
+
+    /// Returns a handle whose reads are confirmed at `pace`.
+    pub fn at(&self, pace: Pace) -> Self {
+        Self { pace, ..self.clone() }
     }
 
     fn is_alone(&self) -> bool {
@@ -74,18 +116,19 @@ impl ReadIndex {
 
     /// Returns the number of reads that wait for the next read-index round.
     pub fn queued(&self) -> usize {
-        self.waiters.max_capacity() - self.waiters.capacity()
+        self.waiters.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
     }
 
     async fn ask<T>(&self, waiter: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Waiter) -> Result<T, Error> {
         let (sender, done) = oneshot::channel();
-        self.waiters.send(waiter(sender)).await.map_err(|_| Error::Stopped)?;
+        self.waiters[self.pace as usize].send(waiter(sender)).await.map_err(|_| Error::Stopped)?;
         done.await.map_err(|_| Error::Stopped)?
     }
 }
 
 /// The state of the task that gets read indexes for linearizable reads. It gets one index per round, for all reads that are waiting.
 pub struct Rounds {
+    pub pace: Pace,
     pub raft: Raft,
     pub peers: Arc<Peers>,
     pub leadership: watch::Receiver<Leadership>,
@@ -187,14 +230,16 @@ impl Rounds {
 
     async fn index_there(&self, leader: u64, term: u64) -> Result<u64, Error> {
         let link = self.peers.link(leader);
-        let call = link.call(Kind::ReadIndex, Bytes::from(term.to_string()), self.request_timeout);
+        let call = link.call(Kind::ReadIndex, Request::encode(term, self.pace), self.request_timeout);
         let response = within_term(&self.leadership, term, call).await;
         let response = response.and_then(Result::ok).ok_or(Error::NoLeader)?;
         serde_json::from_slice(&response).map_err(|_| Error::NoLeader)
     }
 
     async fn index_here(&self, leader: Option<u64>) -> Result<u64, Error> {
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        // Only acknowledgements of messages that are sent from now on count.
+        let option = LinearizerOption::new(Some(Duration::ZERO), self.pace == Pace::AtOnce);
+        let linearizer = self.raft.get_read_linearizer(option);
         let timeout = self.peers.election_timeout() + 2 * self.peers.round_trip();
         let linearizer = tokio::time::timeout(timeout, linearizer).await;
         match linearizer.map_err(|_| Error::NoLeader)? {
@@ -244,5 +289,19 @@ fn timeout(now: Leadership) -> Error {
     match now.leader {
         Some(_) => Error::Timeout,
         None => Error::NoLeader,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_keeps_its_pace_and_is_a_number_to_the_last_release() {
+        for pace in [Pace::AtOnce, Pace::WithHeartbeat] {
+            let body = Request::encode(7, pace);
+            assert_eq!(Request::decode(&body), Request { term: Some(7), pace });
+            assert_eq!(serde_json::from_slice::<u64>(&body).unwrap(), 7);
+        }
     }
 }

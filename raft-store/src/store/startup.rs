@@ -17,7 +17,7 @@ use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
 use crate::raft::query::{RepairOrder, Report};
 use crate::raft::{FormatUpgrade, LogId};
 use crate::repair::policy::{Action, Prospect, Verdict, decide};
-use crate::repair::{Contact, Defect, Inspection, Repairs, await_leader, inspect};
+use crate::repair::{Defect, Inspection, Repairs, await_leader, inspect};
 use crate::threads::spawn_blocking;
 use crate::{Bootstrap, Config, Metrics, OpenError, Options, limits};
 
@@ -146,12 +146,16 @@ impl Startup {
         let mut action = decide(&found.verdict, self.expected_prospect(found));
         let mut has_others =
             found.members.is_some() || self.data_dir.identity.joined || matches!(found.verdict, Verdict::Wrong(_));
-        let goes_on = |contact| {
-            has_others |= contact != Contact::Nobody;
+        let goes_on = |was_called| {
+            has_others |= was_called;
             let prospect = if has_others { Prospect::Later } else { Prospect::Never };
             let next = decide(&found.verdict, prospect);
             if next == Action::AwaitRepair {
-                self.explain_wait(&cause, contact);
+                tracing::error!(
+                    cause,
+                    if_they_are_lost = self.options.advice(),
+                    "no leader with a healthy majority has reached this member to repair it: start the other members"
+                );
             }
             next
         };
@@ -169,20 +173,6 @@ impl Startup {
             "no healthy majority can repair this member now: it goes on, and reads of a damaged part fail"
         );
         Ok(None)
-    }
-
-    fn explain_wait(&self, cause: &str, contact: Contact) {
-        match contact {
-            Contact::OldLeader => tracing::error!(
-                cause,
-                "the leader's version cannot repair this member: upgrade the leader, or remove this member and add it again"
-            ),
-            Contact::Nobody | Contact::Member => tracing::error!(
-                cause,
-                if_they_are_lost = self.options.advice(),
-                "no leader with a healthy majority has reached this member to repair it: start the other members"
-            ),
-        }
     }
 
     fn beyond_repair(&self, verdict: &Verdict, cause: String) -> OpenError {
@@ -203,7 +193,7 @@ impl Startup {
         &self,
         found: &Inspection,
         cause: &str,
-        next: impl FnMut(Contact) -> Action,
+        next: impl FnMut(bool) -> Action,
     ) -> Result<ControlFlow<RepairOrder, Action>, OpenError> {
         self.repairs.note(Defect::Unreadable, cause);
         tracing::warn!(

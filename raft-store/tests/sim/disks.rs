@@ -237,6 +237,23 @@ pub fn hang(world: &mut World) {
     }
 }
 
+/// self-repair.md: "The leader goes on purging its log".
+pub fn hung_follower(world: &mut World) {
+    let voters = world.calm();
+    let leader = world.leader().unwrap_or(voters[0]);
+    let at = voters.into_iter().find(|at| *at != leader).expect("a follower");
+    world.hosts[at].disk_hung = true;
+    world.require_health(leader, at, "has a hung disk", |health| health.disk_hung.is_some());
+    world.pass(2_000);
+    for _ in 0..3 {
+        world.purge_log();
+    }
+    // The writes have filled over 40 segments.
+    let segments = world.segments(leader).len();
+    assert!(segments < 20, "the leader has kept {segments} segments");
+    world.hosts[at].disk_hung = false;
+}
+
 /// Checks that the cluster keeps working when one member's disk is full. It also checks that writes are rejected while all members' disks
 /// are full or the quota is exceeded, and are accepted again afterwards.
 pub fn no_space(world: &mut World) {

@@ -13,6 +13,7 @@ mod faults;
 mod history;
 mod host;
 mod libc_seam;
+mod links;
 mod network;
 mod outages;
 mod places;

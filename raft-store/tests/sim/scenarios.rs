@@ -5,7 +5,7 @@ use raft_store::{Bootstrap, Error, PutRequest};
 
 use super::network::MILLI;
 use super::world::{World, name, url};
-use super::{bad_blocks, disks, outages, places, timing};
+use super::{bad_blocks, disks, links, outages, places, timing};
 
 /// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
@@ -13,7 +13,7 @@ type Scenario = (&'static str, &'static [usize], fn(&mut World));
 /// The host of the witness, which each cluster of two gets.
 pub const WITNESS: usize = 2;
 
-const ALL: [Scenario; 25] = [
+const ALL: [Scenario; 29] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -36,6 +36,10 @@ const ALL: [Scenario; 25] = [
     ("dead-address-of-two", &[3], places::dead_address_of_two),
     ("dead-address", &[3], places::dead_address),
     ("move-during-repair", &[3], places::move_during_repair),
+    ("hung-follower", &[3], disks::hung_follower),
+    ("followers-apart", &[3], links::followers_apart),
+    ("transfer-without-taker", &[3], links::transfer_without_taker),
+    ("no-commits", &[3], links::no_commits),
     ("latency", &[2], timing::latency),
     ("slow-disks", &[3], timing::slow_disks),
     ("transfer-backoff", &[3], timing::transfer_backoff),

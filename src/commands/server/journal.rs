@@ -6,7 +6,7 @@ use api_server::{Extension, TASK_FIX};
 use futures::FutureExt;
 use health::Health;
 use history::History;
-use masters::{JournalHost, Versions};
+use masters::JournalHost;
 use raft_store::Store;
 
 use super::Lifetime;
@@ -14,13 +14,8 @@ use crate::cli::ServerArgs;
 
 const SPACE_FIX: &str = "delete objects, raise --quota-backend-bytes, or free disk space";
 
-pub(super) fn prepare(
-    args: &ServerArgs,
-    store: &Store,
-    versions: &Versions,
-    extensions: &mut Vec<Arc<dyn Extension>>,
-) -> Arc<History> {
-    let host = JournalHost { store: store.clone(), versions: versions.clone() };
+pub(super) fn prepare(args: &ServerArgs, store: &Store, extensions: &mut Vec<Arc<dyn Extension>>) -> Arc<History> {
+    let host = JournalHost { store: store.clone() };
     let history = History::new(args.journal.limits(args.quota.bytes()), host);
     extensions.push(history.clone());
     history

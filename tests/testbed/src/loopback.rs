@@ -86,9 +86,10 @@ impl Loopback {
         for number in 1..=count {
             let address = format!("127.0.0.{number}");
             let data_dir = folder.join(number.to_string());
-            // `scripts/upstream-server.sh` reads the ports and the directory in exactly this form.
+            // `scripts/upstream-server.sh` reads the address, the ports and the directory in exactly this form.
             let mut command = Command::new(program);
             command
+                .env("BENCH_MASTERS", count.to_string())
                 .args(["server", "--disable-agent", "--store-client-port=0"])
                 .arg(format!("--node-name=master-{number}"))
                 .arg(format!("--bind-address={address}"))

@@ -8,6 +8,7 @@ mod lost_writes;
 mod masters;
 mod network;
 mod ordinary_pods;
+mod redundancy;
 mod restore;
 mod revoked;
 mod rotations;

@@ -132,6 +132,11 @@ pub trait Extension: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns a warning for the client that has deleted the object `name` of this kind.
+    fn deletion_warning(&self, _kind: &Kind, _name: &str) -> Option<String> {
+        None
+    }
+
     /// Handles a request, and returns the JSON for the response.
     async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status>;
 

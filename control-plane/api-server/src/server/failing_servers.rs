@@ -22,7 +22,7 @@ const CONVERSION_FIX: &str = "start the webhook's server, or correct `spec.conve
 pub(super) async fn keep_reporting(core: &Core) {
     loop {
         report(core);
-        tokio::time::sleep(PERIOD).await;
+        health::tick(PERIOD).await;
     }
 }
 

@@ -78,10 +78,11 @@ pub(crate) async fn serve(
     let outage = Arc::new(Notify::new());
     tasks.spawn(stop.clone().run_until_cancelled_owned(outage::announce(core.health.clone(), outage.clone())));
     let mut warned: Option<Instant> = None;
+    let name = net_util::accept::name_of(&listener);
     loop {
         let slot = tokio::select! {
             () = stop.cancelled() => return,
-            slot = slots.clone().acquire_owned() => slot,
+            slot = net_util::accept::wait_for_slot(&name, slots.clone().acquire_owned()) => slot,
         };
         let Ok(slot) = slot else { return };
         let accepted = tokio::select! {

@@ -234,8 +234,8 @@ impl Store for MemoryStore {
         Ok(self.inner.lock().revision)
     }
 
-    fn applied(&self) -> watch::Receiver<Revision> {
-        self.applied.subscribe()
+    fn applied(&self) -> Revision {
+        *self.applied.borrow()
     }
 
     fn is_stalled(&self) -> bool {

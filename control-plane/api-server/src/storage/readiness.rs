@@ -33,12 +33,12 @@ pub(crate) async fn probe(store: &dyn Store, caches: &Caches, health: &Health) {
     let etcd = quorum_check(health);
     let synced = health.check(INFORMER_SYNC, "check for CPU starvation or a slow disk on this master");
     loop {
-        let revision = quorum_read(|| store.read_index()).await;
+        let revision = quorum_read(|| store.unhurried_read_index()).await;
         etcd.record(&revision);
         if let Ok(revision) = revision {
             synced.record(&caches.wait_for(revision).await);
         }
-        sleep(PERIOD).await;
+        health::tick(PERIOD).await;
     }
 }
 

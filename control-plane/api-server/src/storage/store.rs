@@ -8,7 +8,6 @@
 
 use bytes::Bytes;
 use dyn_async::dyn_async;
-use tokio::sync::watch;
 
 /// A point in the store's history. Grows by one with every transaction that changes something; never goes back.
 pub type Revision = u64;
@@ -192,8 +191,18 @@ pub trait Store: Send + Sync + 'static {
     /// already applied that revision.
     async fn read_index(&self) -> Result<Revision, StoreError>;
 
-    /// Returns a receiver that follows this member's applied revision.
-    fn applied(&self) -> watch::Receiver<Revision>;
+    /// Returns a revision like [`Store::read_index`], for a periodic check. It may take longer, and cost less.
+    async fn unhurried_read_index(&self) -> Result<Revision, StoreError> {
+        self.read_index().await
+    }
+
+    /// Returns the revision up to which this member has applied changes and passed them to its watches.
+    fn applied(&self) -> Revision;
+
+    /// Returns whether the store would commit the renewal of a Lease now. It writes nothing to find out.
+    fn commits(&self) -> bool {
+        true
+    }
 
     /// Returns whether this member has stopped applying changes because its data is damaged.
     fn is_stalled(&self) -> bool;

@@ -43,7 +43,7 @@ impl AuthenticationOptions {
             let configuration = self.configuration.get();
             let issuers = configuration.jwt.iter().map(|jwt| jwt.keys.keep_current());
             check.record(&join_all(issuers).await.into_iter().collect::<Result<(), _>>());
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            health::tick(CHECK_INTERVAL).await;
         }
     }
 
@@ -52,7 +52,7 @@ impl AuthenticationOptions {
         let check = health.check("authentication-webhook", "check the webhook and its kubeconfig");
         loop {
             check.record(&webhook.problem().map_or(Ok(()), Err));
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            health::tick(CHECK_INTERVAL).await;
         }
     }
 }

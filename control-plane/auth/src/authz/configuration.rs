@@ -122,7 +122,7 @@ impl AuthorizationConfiguration {
                 let check = health.check("authorization-webhook", "check the webhook and its kubeconfig");
                 let problem = current.get().webhooks().find_map(WebhookAuthorizer::problem);
                 check.record(&problem.map_or(Ok(()), Err));
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                health::tick(CHECK_INTERVAL).await;
             }
         };
         tokio::join!(current.watch(health, "authorization-config"), report);

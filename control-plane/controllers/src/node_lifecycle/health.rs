@@ -22,7 +22,6 @@ use crate::support::Meta;
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// The last heartbeat of every node.
-#[derive(Default)]
 pub(super) struct Heartbeats {
     pub(super) clock: RunningClock,
     /// The time of each node's last heartbeat on `clock`.
@@ -32,6 +31,10 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
+    pub(super) fn new(clock: RunningClock) -> Self {
+        Self { clock, last: Mutex::default(), leases: Mutex::default() }
+    }
+
     /// Records a heartbeat of `node` if `change` has updated the node's heartbeat timestamp. `beat` extracts that timestamp from
     /// the changed object.
     pub(super) fn hear<K: Kind>(&self, node: &str, change: &Change<K>, beat: fn(&K) -> Option<Timestamp>) {
@@ -186,7 +189,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn node_monitor_grace_period_counts_from_the_time_when_the_last_heartbeat_was_observed() {
-        let heartbeats = Heartbeats::default();
+        let heartbeats = Heartbeats::new(RunningClock::new(|| true));
         let first_seen = heartbeats.clock.now();
         let left = || heartbeats.time_left(&node(0), first_seen, GRACE, at(0)).as_secs();
         let pass = |seconds| run_for(&heartbeats, seconds);
@@ -207,7 +210,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn leaders_clock_matters_only_for_a_node_that_never_reported() {
-        let heartbeats = Heartbeats::default();
+        let heartbeats = Heartbeats::new(RunningClock::new(|| true));
         let first_seen = heartbeats.clock.now();
         run_for(&heartbeats, 20).await;
         let left = |node: &Node, now| heartbeats.time_left(node, first_seen, GRACE, at(now)).as_secs();

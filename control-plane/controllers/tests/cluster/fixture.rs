@@ -17,7 +17,7 @@ use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
 use features::Features;
 use futures::FutureExt;
 use health::Health;
-use history::{History, Limits, Master, Pause, Space};
+use history::{History, Limits, Master, Space};
 use pki::{Pki, PkiConfig, TokenKeys};
 use serde_json::Value;
 use tokio::task::JoinHandle;
@@ -50,8 +50,8 @@ pub struct Cluster {
 struct HealthyMaster;
 
 impl Master for HealthyMaster {
-    fn pause(&self) -> Option<Pause> {
-        None
+    fn is_out_of_space(&self) -> bool {
+        false
     }
 
     fn space(&self) -> Space {

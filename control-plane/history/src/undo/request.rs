@@ -16,6 +16,8 @@ pub(super) struct Request {
     pub changes: Vec<Entry>,
     /// The number of changes that match the request but are not in `changes`, because the user is not permitted to see them.
     pub hidden: usize,
+    /// Whether the journal holds only a part of a deletion.
+    pub is_incomplete: bool,
     pub warnings: Vec<String>,
 }
 

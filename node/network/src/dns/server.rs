@@ -31,6 +31,7 @@ use crate::services::ServiceState;
 const MAX_FORWARDED: usize = 1024;
 /// The most TCP connections at a time; further ones are closed.
 const MAX_CONNECTIONS: usize = 512;
+const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a TCP connection may be idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the buffer for one UDP query, in bytes.
@@ -135,10 +136,15 @@ async fn send(socket: &UdpSocket, bytes: Option<Vec<u8>>, client: std::net::Sock
 
 async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
     let connections = Slots::new(MAX_CONNECTIONS);
+    let mut warned: Option<std::time::Instant> = None;
     loop {
         match net_util::accept::tcp(&listener).await {
             Ok((stream, client)) => {
                 let Some(permit) = connections.take(client.ip()) else {
+                    if warned.is_none_or(|at| at.elapsed() > FULL_WARNING_INTERVAL) {
+                        warned = Some(std::time::Instant::now());
+                        tracing::warn!(%client, "cluster DNS has too many TCP connections: new ones are closed");
+                    }
                     continue;
                 };
                 let server = server.clone();

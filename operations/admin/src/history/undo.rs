@@ -18,6 +18,8 @@ const LONGEST_RETRY: Duration = Duration::from_secs(2);
 /// power and will never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 
+const INCOMPLETE: &str = "The journal lacks some of the deleted objects: take them from a backup (docs/backups.md)";
+
 pub struct Options {
     pub cluster: ClusterAccess,
     /// The query that selects the changes to undo.
@@ -63,6 +65,7 @@ pub async fn run(args: Options) -> Result<()> {
             plan.steps.iter().all(|step| step.effect != Effect::Conflict),
             "nothing was changed, because of the conflicts above"
         );
+        ensure!(args.dry_run || args.partial || !plan.incomplete, "nothing was changed. {INCOMPLETE}");
         output::print("There is nothing to undo.");
     }
     if writes == 0 || args.dry_run {
@@ -90,10 +93,13 @@ pub async fn run(args: Options) -> Result<()> {
             format!("or `xebec undo --change {shown}`")
         }
     };
-    match session.apply().await.with_context(|| {
+    let (left, is_incomplete) = session.apply().await.with_context(|| {
         let subject = subject.to_lowercase();
         format!("{subject} {verb} not fully undone; to continue, run the command again {exactly}")
-    })? {
+    })?;
+    ensure!(args.partial || !is_incomplete, "{} {verb} undone only in part. {INCOMPLETE}", subject.to_lowercase());
+    match left {
+        0 if is_incomplete => output::print(&format!("{subject} {verb} undone, except for what the journal lacks.")),
         0 => output::print(&format!("{subject} {verb} undone.")),
         left => output::print(&format!("{subject} {verb} undone, except for {}.", output::counted(left, "object"))),
     }
@@ -119,8 +125,8 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Applies the undo, and returns the number of objects that `--partial` has skipped.
-    async fn apply(&mut self) -> Result<usize> {
+    /// Applies the undo, and returns the number of objects that `--partial` has skipped, and whether the journal lacks others.
+    async fn apply(&mut self) -> Result<(usize, bool)> {
         let mut plan = self.ask().await?;
         // The garbage collector may have deleted another dependent meanwhile.
         if (plan.change.action == Action::Delete || plan.steps.len() > 1)
@@ -142,7 +148,7 @@ impl Session<'_> {
             output::counted(left, "object"),
             if is_root_left { "" } else { hint(&plan, self.args) }
         );
-        Ok(left)
+        Ok((left, plan.incomplete))
     }
 
     /// Returns the namespace to which the undo is limited, or `None` if it covers the whole cluster.

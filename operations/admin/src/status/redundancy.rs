@@ -4,14 +4,14 @@ use masters::redundancy::{PEER, Redundancy};
 
 use super::masters::Master;
 
-/// Returns the report on whether the cluster can lose a master. It uses the leader's report, or else that of the master that sees the most
-/// healthy voters. Returns `None` if the only masters that respond are older than Xebec 0.4, which have no such report.
+/// Returns the report on whether the cluster can lose a master. Of the masters that check all views, it uses the leader's report, or else
+/// that of the one that sees the most healthy voters. Returns `None` if no master responds.
 pub(super) fn of(masters: &[Master]) -> Option<Redundancy> {
     let views = masters.iter().filter_map(|master| {
         let (own, _) = master.report.as_ref().ok()?;
         Some((master.member.leads, own.redundancy.as_ref()?))
     });
-    let (_, best) = views.max_by_key(|(leads, view)| (*leads, view.healthy_voters))?;
+    let (_, best) = views.max_by_key(|(leads, view)| (view.unknown_views.is_some(), *leads, view.healthy_voters))?;
     let mut best = best.clone();
     // A machine that does not respond at all is reported already.
     for down in masters.iter().filter(|master| !master.is_up()) {

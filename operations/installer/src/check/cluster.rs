@@ -36,6 +36,9 @@ pub fn failures(service: Service, verdict: Verdict) -> Vec<PreflightFailure> {
             "run `xebec status` on that master, or let the start verify them",
         ),
         (Verdict::Admitted, _) => return Vec::new(),
+        (Verdict::Warned(why), _) => {
+            PreflightFailure::warning(why, "remove it first, or the cluster cannot lose another master")
+        }
         (Verdict::NameInUse(why), _) => PreflightFailure::warning(why, NAME_FIX),
         (Verdict::Refused(why), Service::AGENT) => PreflightFailure::fatal(why, NAME_FIX),
         (Verdict::Refused(why), Service::WITNESS) => refused("witness", why),

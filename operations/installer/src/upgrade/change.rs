@@ -129,7 +129,8 @@ impl Change<'_> {
     async fn check_may_restart(&self, cluster: &Cluster, args: &Options) -> Result<()> {
         let machine = self.remote.machine;
         if !args.rollback {
-            return cluster.are_healthy(|_| true).await;
+            cluster.are_healthy(|_| true).await?;
+            return cluster.check_spare(&machine.name).await;
         }
         if machine.votes() && self.remote.status().await?.is_running() {
             cluster.check_quorum_without(&machine.name).await?;

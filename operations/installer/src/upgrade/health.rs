@@ -192,6 +192,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Fails if the cluster has three or more voters, and is known to need the machine `name` for its writes.
+    pub async fn check_spare(&self, name: &str) -> Result<()> {
+        let view = member::list(&self.client().await?).await?.own.redundancy.unwrap_or_default();
+        match view.needed.iter().find(|who| view.voters > 2 && who.split_once(' ').is_some_and(|(_, its)| its == name))
+        {
+            Some(who) => {
+                bail!("restarting the {who} would stop all writes; solve the problems that `xebec status` reports")
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Fails unless the machines that `which` selects by name are healthy: their masters must serve the API, and their nodes must be Ready.
     pub async fn are_healthy(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         self.masters_serve(&which).await?;

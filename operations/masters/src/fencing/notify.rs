@@ -11,7 +11,7 @@ use futures::future::join_all;
 use health::{Check, Health};
 use pki::StoreTls;
 use raft_store::{KeyRange, PutRequest, RangeRequest, Store, Tcp};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::notice::{Key, Notice};
@@ -65,7 +65,7 @@ impl Notifier {
                 }
                 self.present(record).await?;
             }
-            sleep(PERIOD).await;
+            health::tick(PERIOD).await;
         }
     }
 

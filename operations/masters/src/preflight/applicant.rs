@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::join::{DryRun, JoinRequest};
 use crate::join_token::Role;
 use crate::member::peer_url;
-use crate::{Options, PATH, admission, node_name, witness};
+use crate::{Options, PATH, admission, node_name, retired, witness};
 
 /// The HTTP status with which a master refuses a join.
 const CONFLICT: u16 = 409;
@@ -33,6 +33,8 @@ pub enum Applicant {
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
     Admitted,
+    /// The machine may join, but the operator should know this about the other members.
+    Warned(String),
     Refused(String),
     /// The requested name belongs to an existing Node that has no node key, which is the public key that ties a Node to its machine. That
     /// Node may have been registered by a kubelet that has just stopped on the same machine. The name becomes free once the Node is no
@@ -97,7 +99,7 @@ impl Applicant {
             Self::Witness(request) => admission::dry_run_witness(store, request).await,
         };
         match outcome {
-            Ok(()) => Verdict::Admitted,
+            Ok(()) => retired::join_warning(store).await.map_or(Verdict::Admitted, Verdict::Warned),
             Err(Status { code: CONFLICT, message, .. }) => Verdict::Refused(message),
             Err(_) => Verdict::Unknown,
         }
@@ -128,7 +130,7 @@ async fn dry_run(client: &kube::Client, path: &str, join: &impl Serialize, node_
     }
     let request = request.body(body).expect("the path and the headers are valid");
     match client.request::<serde_json::Value>(request).await {
-        Ok(_) => Verdict::Admitted,
+        Ok(response) => response["warning"].as_str().map_or(Verdict::Admitted, |why| Verdict::Warned(why.to_owned())),
         Err(kube::Error::Api(status)) if status.code == CONFLICT => Verdict::Refused(status.message.clone()),
         Err(_) => Verdict::Unknown,
     }

@@ -165,3 +165,31 @@ fn masters_of_this_version_and_the_last_release_can_undo_each_others_deletions()
     }
     kubectl.run("get secret/db pvc/data").map(drop)
 }
+
+#[test]
+fn old_revisions_of_a_busy_object_do_not_erase_the_history_of_another_namespace() -> Result<()> {
+    let cluster = Cluster::control_plane_and(&["--quota-backend-bytes=40000000", "--history-max-size=8Mi"])?;
+    let kubectl = &cluster.kubectl()?;
+    kubectl.run("create namespace shop")?;
+    write_large(kubectl, "shop", "ConfigMap", "a", 900_000)?;
+    kubectl.run("-n shop delete configmap large")?;
+    for letter in ["a", "b"].repeat(25) {
+        until("the busy object is written", || write_large(kubectl, "default", "ConfigMap", letter, 900_000))?;
+    }
+    until("the deletion is undone", || xebec(kubectl, "undo -n shop configmap/large --yes")).map(drop)
+}
+
+#[test]
+fn undo_of_a_deletion_that_the_journal_holds_only_in_part_fails() -> Result<()> {
+    let cluster = Cluster::control_plane_and(&["--history-max-size=1Mi"])?;
+    let kubectl = &cluster.kubectl()?;
+    kubectl.run("create namespace shop")?;
+    let large = json!({"metadata": {"generateName": "large-"}, "data": {"a": "a".repeat(200_000)}}).to_string();
+    for _ in 0..8 {
+        kubectl.run_with("create --raw /api/v1/namespaces/shop/configmaps -f -", &large)?;
+    }
+    kubectl.run("delete namespace shop")?;
+    until("the journal is trimmed", || contains(&xebec(kubectl, "undo namespace/shop --dry-run")?, "only a part"))?;
+    fails(kubectl, "undo namespace/shop --yes", "undone only in part")?;
+    contains(&kubectl.run("-n shop get configmaps")?, "large-")
+}

@@ -112,7 +112,11 @@ pub(super) async fn delete_listed(
         };
         let outcome = attempt(core, cx, resource, found, options, check).await;
         match outcome {
-            Ok((Outcome::Done(json), removed, uid)) => return Ok(Deleted { json, removed, uid }),
+            Ok((Outcome::Done(json), removed, uid)) => {
+                let warnings = core.extensions.iter().filter_map(|one| one.deletion_warning(&resource.kind, name));
+                warnings.for_each(|warning| cx.warn(warning));
+                return Ok(Deleted { json, removed, uid });
+            }
             Ok((Outcome::Changed(None), ..)) => return Err(resource.not_found(name)),
             Ok((Outcome::Changed(Some(changed)), ..)) => {
                 current = Some(resource.present_one(changed).await?);

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dyn_async::dyn_async;
-use tokio::sync::watch;
 
 use super::key_ring::KeyRing;
 use super::ring_file::RingError;
@@ -255,8 +254,16 @@ impl Store for EncryptedStore {
         self.inner().read_index().await
     }
 
-    fn applied(&self) -> watch::Receiver<Revision> {
+    async fn unhurried_read_index(&self) -> Result<Revision, StoreError> {
+        self.inner().unhurried_read_index().await
+    }
+
+    fn applied(&self) -> Revision {
         self.inner().applied()
+    }
+
+    fn commits(&self) -> bool {
+        self.inner().commits()
     }
 
     fn is_stalled(&self) -> bool {

@@ -111,7 +111,7 @@ async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
     put(&master.memory, SECRET, "{\"plain\":1}").await;
     expect![[r#"{"keys":[{"name":"key1","state":"Active"}],"values":{"identity":1,"key1":20}}"#]]
         .assert_eq(&status(&master.encrypted).await);
-    let before = *master.memory.applied().borrow();
+    let before = master.memory.applied();
     master.encrypted.rotate().await.expect("rotates");
     expect![[r#"{"keys":[{"name":"key2","state":"Active"},{"name":"key1","state":"History"}],"values":{"key2":21}}"#]]
         .assert_eq(&status(&master.encrypted).await);
@@ -124,7 +124,7 @@ async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
     // The key goes with the history that needs it, and no sooner.
     master.encrypted.compact(before).await.expect("compacts");
     assert!(status(&master.encrypted).await.contains("key1"));
-    let now = *master.memory.applied().borrow();
+    let now = master.memory.applied();
     master.encrypted.compact(now).await.expect("compacts");
     expect![[r#"{"keys":[{"name":"key2","state":"Active"}],"values":{"key2":21}}"#]]
         .assert_eq(&status(&master.encrypted).await);

@@ -1,0 +1,99 @@
+//! Compacts the store ahead of the API server's schedule when old revisions make its quota scarce. They would otherwise stop the journal,
+//! and then all writes.
+//!
+//! The latest writes are kept, because watches, the continuous backup and a starting master's caches read them. So a store that is full of
+//! current objects and writes little keeps its usual history.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use history::Space;
+use raft_store::Store;
+
+use crate::alarms::has_space;
+use crate::journal::quota_space;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// The number of periods whose revisions are always kept.
+const PERIODS_KEPT: usize = 3;
+/// The most positions that are remembered. The API server's compactions leave far fewer.
+const POSITIONS_LIMIT: usize = 3600;
+
+/// The store's revision at the beginning of a period, and its count of written bytes then.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    revision: i64,
+    written: u64,
+}
+
+/// Returns how many bytes of the latest writes a compaction keeps, or `None` if the quota is far from scarce.
+fn bytes_to_keep(used: u64, quota: u64, is_out_of_space: bool) -> Option<u64> {
+    if is_out_of_space && !has_space(used, quota) {
+        // Deleted objects count until their history is compacted, and deletions write next to nothing.
+        Some(0)
+    } else if quota_space(used, quota) == Space::Critical {
+        Some(quota / 100)
+    } else {
+        (quota_space(used + quota / 10, quota) != Space::Enough).then_some(quota / 20)
+    }
+}
+
+/// Returns the revision to which to compact so that `keep` of the `written` bytes stay, if that drops at least as many. The `positions` are
+/// those after the last compaction, oldest first.
+fn target(positions: &[Position], written: u64, keep: u64) -> Option<i64> {
+    let since = |position: &Position| written.saturating_sub(position.written);
+    let old = &positions[..(positions.len() + 1).saturating_sub(PERIODS_KEPT)];
+    let newest = old.iter().rfind(|position| since(position) >= keep)?;
+    (since(old.first()?) >= 2 * keep).then_some(newest.revision)
+}
+
+/// Compacts the store whenever its quota needs that. Never returns.
+pub(crate) async fn keep_compacting(store: &Store) {
+    let mut positions = VecDeque::new();
+    loop {
+        positions.push_back(Position { revision: store.revision(), written: store.written_bytes() });
+        health::tick(PERIOD).await;
+        let compacted = store.compacted_revision();
+        while positions.front().is_some_and(|first| first.revision <= compacted || positions.len() > POSITIONS_LIMIT) {
+            positions.pop_front();
+        }
+        if let Some(keep) = bytes_to_keep(store.used_bytes(), store.quota_bytes(), store.is_out_of_space())
+            && let Some(revision) = target(positions.make_contiguous(), store.written_bytes(), keep)
+            && let Err(error) = store.compact(revision, false).await
+        {
+            tracing::debug!(%error, "failed to compact the store; retrying");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// history.md: "compacts its old revisions early".
+    #[test]
+    fn fuller_store_keeps_fewer_of_its_latest_writes() {
+        for (used, quota, has_alarm, expected) in [
+            (690, 1000, false, None),
+            (700, 1000, false, Some(50)),
+            (900, 1000, false, Some(10)),
+            (990, 1000, true, Some(0)),
+            (100, 1000, true, None),
+            (9000, 0, false, None),
+        ] {
+            let keep = bytes_to_keep(used << 20, quota << 20, has_alarm);
+            assert_eq!(keep, expected.map(|mebibytes| mebibytes << 20), "{used} of {quota}");
+        }
+    }
+
+    #[test]
+    fn compaction_keeps_the_latest_writes_and_seconds_and_waits_until_it_drops_as_much() {
+        for (seconds, bytes_a_second, keep, expected) in
+            [(9, 10, 50, None), (10, 10, 50, Some(5)), (10, 1000, 50, Some(7)), (2, 1000, 50, None), (5, 0, 0, Some(2))]
+        {
+            let position = |second| Position { revision: second as i64, written: second * bytes_a_second };
+            let positions = Vec::from_iter((0..seconds).map(position));
+            assert_eq!(target(&positions, seconds * bytes_a_second, keep), expected, "{seconds} s of {bytes_a_second}");
+        }
+    }
+}

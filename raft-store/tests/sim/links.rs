@@ -1,0 +1,62 @@
+//! Scenarios in which only some calls between members fail, so that each member alone would think all is well.
+
+use raft_store::{Error, MemberHealth};
+
+use super::world::World;
+
+/// Ends all faults, and returns the hosts of the leader and of its two followers.
+fn roles(world: &mut World) -> [usize; 3] {
+    let voters = world.calm();
+    let leader = world.leader().unwrap_or(voters[0]);
+    [leader, (leader + 1) % 3, (leader + 2) % 3]
+}
+
+fn refuse(world: &mut World, links: &[(usize, usize)]) {
+    world.net.lock().refused.extend(links);
+    world.net.reset(|from, to| links.contains(&(from, to)));
+}
+
+/// self-repair.md: "Each probe also fetches whom the other member reaches".
+pub fn followers_apart(world: &mut World) {
+    let [leader, one, other] = roles(world);
+    refuse(world, &[(one, other)]);
+    for at in 0..3 {
+        world.require("only two members count", |world| {
+            let members = world.hosts[at].store().map(|store| store.health().members).unwrap_or_default();
+            MemberHealth::largest_group(&Vec::from_iter(members.iter().filter(|member| member.responds))) == 2
+        });
+    }
+    let id = world.member_id(leader);
+    let removal = world.call(leader, |store| async move { store.member_remove(id).await.map(drop) });
+    assert_eq!(world.await_response(&removal, 15_000), Some(Err(Error::Unhealthy)));
+    world.net.lock().refused.clear();
+    world.calm();
+}
+
+/// self-repair.md: "If nobody takes over within about four seconds".
+pub fn transfer_without_taker(world: &mut World) {
+    let [leader, gone, mute] = roles(world);
+    let id = world.member_id(gone);
+    world.switch_off(gone);
+    refuse(world, &[(mute, leader)]);
+    world.call(leader, |store| async move { store.move_leader(id).await });
+    world.pass(1_000);
+    world.require_progress(leader);
+    world.net.lock().refused.clear();
+    world.switch_on(gone);
+    world.calm();
+}
+
+/// Checks that a leader knows that it commits nothing, although a follower answers its heartbeats.
+pub fn no_commits(world: &mut World) {
+    let [leader, gone, far] = roles(world);
+    let commits = move |world: &mut World| world.hosts[leader].store().is_some_and(|store| store.commits());
+    world.switch_off(gone);
+    world.require("it commits with one follower", commits);
+    world.net.lock().loses_large.insert((leader, far));
+    assert!(world.put(leader, "large", 4_000).is_err());
+    assert!(!commits(world));
+    world.switch_on(gone);
+    world.calm();
+    world.require("it commits again", commits);
+}
