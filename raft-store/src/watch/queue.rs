@@ -146,7 +146,10 @@ impl Queue {
             state.push(revision);
         }
         drop(state);
-        self.arrived.notify_one();
+        // A watcher of progress is woken when the hub has dispatched the revision, and would otherwise wake twice.
+        if !self.filter.request.progress {
+            self.arrived.notify_one();
+        }
         full
     }
 
