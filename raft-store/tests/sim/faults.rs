@@ -249,7 +249,8 @@ impl World {
         };
         let id = member.id;
         self.trace(&format!("{} ({id:x}) is removed", member.name));
-        self.call(at, move |store| async move { store.member_remove(id).await });
+        let removal = self.call(at, move |store| async move { drop(store.member_remove(id).await) });
+        self.removals.push(removal);
     }
 
     /// Moves the member on host `at` to a new peer URL. It asks the cluster to update the member's URL, and then restarts the member at

@@ -86,6 +86,9 @@ impl World {
         for host in &mut self.hosts {
             (host.stands_until, host.starts_at, host.slowness) = (0, 0, 1);
         }
+        for removal in std::mem::take(&mut self.removals) {
+            self.await_response(&removal, 15_000);
+        }
         let mut voters = Vec::new();
         self.require("everything works again", |world| world.healthy_voters().map(|found| voters = found).is_some());
         voters.shuffle(&mut self.random);

@@ -31,6 +31,8 @@ pub struct World {
     /// Whether a member that restarts at another address updates its peer URLs in the cluster by itself, as the store member embedded in a
     /// Xebec master does.
     pub may_move: bool,
+    /// The removals of members that were asked for, and may still take effect.
+    pub removals: Vec<Pending<()>>,
     next_client: u64,
 }
 
@@ -51,6 +53,7 @@ impl World {
             dir,
             verbose,
             may_move: seed % 2 == 1,
+            removals: Vec::new(),
             next_client: 0,
             random,
         };
