@@ -50,23 +50,31 @@ pub fn name_of(listener: &TcpListener) -> String {
     listener.local_addr().map_or_else(|_| "a port".to_owned(), |address| format!("the port {}", address.port()))
 }
 
-/// Waits for `slot`, a free place among the connections of the listener with this `name`. If that lasts, the listener is logged, and is one
-/// of the [`full_listeners`] meanwhile.
-pub async fn wait_for_slot<T>(name: &str, slot: impl Future<Output = T>) -> T {
-    struct Full<'a>(&'a str);
-    impl Drop for Full<'_> {
-        fn drop(&mut self) {
-            FULL.send_modify(|names| names.retain(|name| name != self.0));
-        }
-    }
+/// The mark of a listener that is full. The listener is one of the [`full_listeners`] until its mark is dropped.
+pub struct Full(String);
 
+impl Full {
+    /// Marks the listener with this `name`, and logs that.
+    pub fn new(name: &str) -> Self {
+        tracing::warn!("{name} has too many connections, and accepts no more until one ends");
+        FULL.send_modify(|names| names.push(name.to_owned()));
+        Self(name.to_owned())
+    }
+}
+
+impl Drop for Full {
+    fn drop(&mut self) {
+        FULL.send_modify(|names| names.retain(|name| *name != self.0));
+    }
+}
+
+/// Waits for `slot`, a free place among the connections of the listener with this `name`. If that lasts, the listener is [`Full`] meanwhile.
+pub async fn wait_for_slot<T>(name: &str, slot: impl Future<Output = T>) -> T {
     let mut slot = pin!(slot);
     if let Ok(slot) = tokio::time::timeout(FULL_AFTER, &mut slot).await {
         return slot;
     }
-    tracing::warn!("{name} has too many connections: new ones wait until one ends");
-    FULL.send_modify(|names| names.push(name.to_owned()));
-    let _full = Full(name);
+    let _full = Full::new(name);
     slot.await
 }
 

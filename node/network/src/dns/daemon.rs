@@ -5,6 +5,7 @@
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
@@ -14,7 +15,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::feed::{LOOPS, METRICS, READY, Update};
+use super::feed::{FULL, LOOPS, METRICS, READY, Update};
 use super::server::Server;
 use super::socket::Sockets;
 use super::{DnsError, metrics, probe, resolver};
@@ -80,7 +81,7 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     let until_the_end = async {
         tokio::select! {
             () = follow => {}
-            never = send_reports(to_agent) => match never {},
+            never = send_reports(&server, to_agent) => match never {},
             _ = terminate.recv() => {}
         }
         stop.cancel();
@@ -90,14 +91,15 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     served.map(drop).map_err(DnsError::Start)
 }
 
-async fn send_reports(mut to_agent: OwnedWriteHalf) -> std::convert::Infallible {
+async fn send_reports(server: &Server, mut to_agent: OwnedWriteHalf) -> std::convert::Infallible {
     let mut reported = String::new();
     loop {
         tokio::time::sleep(METRICS_PERIOD).await;
-        let loops = format!("{LOOPS} {}\n", serde_json::json!(resolver::looping()));
-        if loops != reported {
-            let _ = to_agent.write_all(loops.as_bytes()).await;
-            reported = loops;
+        let is_full = server.was_full.swap(false, Ordering::Relaxed);
+        let state = format!("{LOOPS} {}\n{FULL} {is_full}\n", serde_json::json!(resolver::looping()));
+        if state != reported {
+            let _ = to_agent.write_all(state.as_bytes()).await;
+            reported = state;
         }
         if let Some(counts) = metrics::take() {
             let line = format!("{METRICS} {counts}\n");

@@ -1,7 +1,7 @@
 //! The line-based protocol between the agent and the DNS process, over a pair of sockets.
 //!
-//! The agent sends lines of JSON, beginning with [`Settings`]. The DNS process sends [`READY`], [`METRICS`], [`LOOPS`] and its log lines.
-//! Both sides always run the same binary, so the format need not be stable.
+//! The agent sends lines of JSON, beginning with [`Settings`]. The DNS process sends [`READY`], [`METRICS`], [`LOOPS`], [`FULL`] and its
+//! log lines. Both sides always run the same binary, so the format need not be stable.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -21,6 +21,9 @@ pub(super) const METRICS: &str = "metrics";
 
 /// The first word of a line that lists, in JSON, the resolvers that are in a forwarding loop.
 pub(super) const LOOPS: &str = "loops";
+
+/// The first word of a line that says, with `true` or `false`, whether new TCP connections are being closed because there are too many.
+pub(super) const FULL: &str = "full";
 
 /// The number of bytes that are written to the DNS process at once. The Services of a large cluster take megabytes.
 const CHUNK_BYTES: usize = 32 * 1024;

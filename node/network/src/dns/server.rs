@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
@@ -31,7 +32,6 @@ use crate::services::ServiceState;
 const MAX_FORWARDED: usize = 1024;
 /// The most TCP connections at a time; further ones are closed.
 const MAX_CONNECTIONS: usize = 512;
-const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a TCP connection may be idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the buffer for one UDP query, in bytes.
@@ -53,6 +53,8 @@ pub(super) struct Server {
     forwarded: Arc<Slots>,
     /// The tasks of forwarded queries and of TCP connections.
     tasks: TaskTracker,
+    /// Whether a TCP connection was closed for lack of a slot since the last report to the agent.
+    pub(super) was_full: AtomicBool,
 }
 
 /// A DNS query as it was received.
@@ -136,15 +138,11 @@ async fn send(socket: &UdpSocket, bytes: Option<Vec<u8>>, client: std::net::Sock
 
 async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
     let connections = Slots::new(MAX_CONNECTIONS);
-    let mut warned: Option<std::time::Instant> = None;
     loop {
         match net_util::accept::tcp(&listener).await {
             Ok((stream, client)) => {
                 let Some(permit) = connections.take(client.ip()) else {
-                    if warned.is_none_or(|at| at.elapsed() > FULL_WARNING_INTERVAL) {
-                        warned = Some(std::time::Instant::now());
-                        tracing::warn!(%client, "cluster DNS has too many TCP connections: new ones are closed");
-                    }
+                    server.was_full.store(true, Ordering::Relaxed);
                     continue;
                 };
                 let server = server.clone();
@@ -175,6 +173,7 @@ impl Server {
             host: Forwarder::host(),
             forwarded: Slots::new(MAX_FORWARDED),
             tasks: TaskTracker::new(),
+            was_full: AtomicBool::new(false),
         })
     }
 

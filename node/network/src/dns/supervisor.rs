@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use health::Check;
 use hickory_proto::rr::Name;
+use net_util::accept::Full;
 use node_io::Process;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
@@ -19,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::custom::Files;
-use super::feed::{Feed, LOOPS, METRICS, READY, Settings, Update};
+use super::feed::{FULL, Feed, LOOPS, METRICS, READY, Settings, Update};
 use super::node_names::NodeAddresses;
 use super::probe::{ProbeError, probe};
 use super::socket::Sockets;
@@ -35,6 +36,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two updates to a DNS process, since each update scans all Services.
 const FEED_INTERVAL: Duration = Duration::from_millis(20);
+
+const TCP_PORT: &str = "the TCP port of cluster DNS";
 
 /// The reason why the DNS process did not start or has stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -334,11 +337,12 @@ impl Supervisor {
 struct Log {
     lines: tokio::io::Lines<BufReader<OwnedReadHalf>>,
     last_words: String,
+    full: Option<Full>,
 }
 
 impl Log {
     fn new(from: OwnedReadHalf) -> Log {
-        Log { lines: BufReader::new(from).lines(), last_words: String::new() }
+        Log { lines: BufReader::new(from).lines(), last_words: String::new(), full: None }
     }
 
     /// Forwards the DNS process's output lines to the agent's log, until the process reports that it is ready. Fails if the process exits
@@ -349,6 +353,8 @@ impl Log {
                 _ if line == READY => return Ok(()),
                 Some((METRICS, counts)) => metrics::add(counts),
                 Some((LOOPS, resolvers)) => on_loops(serde_json::from_str(resolvers).unwrap_or_default()),
+                Some((FULL, "true")) => self.full = self.full.take().or_else(|| Some(Full::new(TCP_PORT))),
+                Some((FULL, _)) => self.full = None,
                 Some(("TRACE" | "DEBUG", text)) => tracing::debug!("DNS process: {text}"),
                 _ => {
                     if line.contains("panicked at ") {
@@ -360,5 +366,24 @@ impl Log {
             }
         }
         Err(ProcessError::Exited(std::mem::take(&mut self.last_words)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn dns_port_counts_as_full_while_its_process_says_so() {
+        let (agent, mut process) = tokio::net::UnixStream::pair().unwrap();
+        let (from, _to) = agent.into_split();
+        let mut log = Log::new(from);
+        for is_full in [true, true, false] {
+            process.write_all(format!("{FULL} {is_full}\n{READY}\n").as_bytes()).await.unwrap();
+            log.read(&|_| {}).await.unwrap();
+            assert_eq!(net_util::accept::full_listeners().borrow().contains(&TCP_PORT.to_owned()), is_full);
+        }
     }
 }

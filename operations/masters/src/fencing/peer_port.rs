@@ -55,16 +55,20 @@ struct Listener {
 impl PeerListener for Listener {
     async fn accept(&mut self) -> io::Result<Stream> {
         loop {
-            tokio::select! {
-                stream = self.inner.accept(), if self.unsorted.len() < MAX_UNSORTED => {
-                    let sorted = timeout(FIRST_BYTES_TIMEOUT, self.port.clone().sort(stream?));
-                    self.unsorted.spawn(async { sorted.await.ok()?.ok()? });
-                }
-                Some(sorted) = self.unsorted.join_next() => {
-                    if let Ok(Some(stream)) = sorted {
-                        return Ok(stream);
+            let sorted = if self.unsorted.len() >= MAX_UNSORTED {
+                net_util::accept::wait_for_slot("the peer port", self.unsorted.join_next()).await
+            } else {
+                tokio::select! {
+                    stream = self.inner.accept() => {
+                        let sorted = timeout(FIRST_BYTES_TIMEOUT, self.port.clone().sort(stream?));
+                        self.unsorted.spawn(async { sorted.await.ok()?.ok()? });
+                        continue;
                     }
+                    Some(sorted) = self.unsorted.join_next() => Some(sorted),
                 }
+            };
+            if let Some(Ok(Some(stream))) = sorted {
+                return Ok(stream);
             }
         }
     }
