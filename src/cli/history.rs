@@ -161,7 +161,7 @@ pub struct UndoArgs {
     /// Replace objects and fields that were written after the change.
     #[arg(long)]
     pub overwrite: bool,
-    /// Go on without the objects that conflict or are rejected.
+    /// Go on without the objects that conflict, are rejected, or are missing from the journal.
     #[arg(long)]
     pub partial: bool,
     /// How long to wait for the end of a deletion, and to retry after failures.

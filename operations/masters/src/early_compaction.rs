@@ -16,6 +16,8 @@ use crate::journal::quota_space;
 const PERIOD: Duration = Duration::from_secs(1);
 /// The number of periods whose revisions are always kept.
 const PERIODS_KEPT: usize = 3;
+/// The number of periods with a critical quota after which all old revisions go, once. The journal would be shrunk a little later.
+const LAST_RESORT_PERIOD: u32 = 10;
 /// The most positions that are remembered. The API server's compactions leave far fewer.
 const POSITIONS_LIMIT: usize = 3600;
 
@@ -27,11 +29,11 @@ struct Position {
 }
 
 /// Returns how many bytes of the latest writes a compaction keeps, or `None` if the quota is far from scarce.
-fn bytes_to_keep(used: u64, quota: u64, is_out_of_space: bool) -> Option<u64> {
-    if is_out_of_space && !has_space(used, quota) {
+fn bytes_to_keep(used: u64, quota: u64, is_out_of_space: bool, critical_periods: u32) -> Option<u64> {
+    if critical_periods == LAST_RESORT_PERIOD || (is_out_of_space && !has_space(used, quota)) {
         // Deleted objects count until their history is compacted, and deletions write next to nothing.
         Some(0)
-    } else if quota_space(used, quota) == Space::Critical {
+    } else if critical_periods > 0 {
         Some(quota / 100)
     } else {
         (quota_space(used + quota / 10, quota) != Space::Enough).then_some(quota / 20)
@@ -49,7 +51,7 @@ fn target(positions: &[Position], written: u64, keep: u64) -> Option<i64> {
 
 /// Compacts the store whenever its quota needs that. Never returns.
 pub(crate) async fn keep_compacting(store: &Store) {
-    let mut positions = VecDeque::new();
+    let (mut positions, mut critical_periods) = (VecDeque::new(), 0_u32);
     loop {
         positions.push_back(Position { revision: store.revision(), written: store.written_bytes() });
         health::tick(PERIOD).await;
@@ -57,7 +59,10 @@ pub(crate) async fn keep_compacting(store: &Store) {
         while positions.front().is_some_and(|first| first.revision <= compacted || positions.len() > POSITIONS_LIMIT) {
             positions.pop_front();
         }
-        if let Some(keep) = bytes_to_keep(store.used_bytes(), store.quota_bytes(), store.is_out_of_space())
+        let (used, quota) = (store.used_bytes(), store.quota_bytes());
+        critical_periods =
+            if quota_space(used, quota) == Space::Critical { critical_periods.saturating_add(1) } else { 0 };
+        if let Some(keep) = bytes_to_keep(used, quota, store.is_out_of_space(), critical_periods)
             && let Some(revision) = target(positions.make_contiguous(), store.written_bytes(), keep)
             && let Err(error) = store.compact(revision, false).await
         {
@@ -73,15 +78,17 @@ mod tests {
     /// history.md: "compacts its old revisions early".
     #[test]
     fn fuller_store_keeps_fewer_of_its_latest_writes() {
-        for (used, quota, has_alarm, expected) in [
-            (690, 1000, false, None),
-            (700, 1000, false, Some(50)),
-            (900, 1000, false, Some(10)),
-            (990, 1000, true, Some(0)),
-            (100, 1000, true, None),
-            (9000, 0, false, None),
+        for (used, quota, has_alarm, critical_periods, expected) in [
+            (690, 1000, false, 0, None),
+            (700, 1000, false, 0, Some(50)),
+            (900, 1000, false, 1, Some(10)),
+            (900, 1000, false, LAST_RESORT_PERIOD, Some(0)),
+            (900, 1000, false, LAST_RESORT_PERIOD + 1, Some(10)),
+            (990, 1000, true, 1, Some(0)),
+            (100, 1000, true, 0, None),
+            (9000, 0, false, 0, None),
         ] {
-            let keep = bytes_to_keep(used << 20, quota << 20, has_alarm);
+            let keep = bytes_to_keep(used << 20, quota << 20, has_alarm, critical_periods);
             assert_eq!(keep, expected.map(|mebibytes| mebibytes << 20), "{used} of {quota}");
         }
     }
