@@ -227,8 +227,8 @@ impl Masters {
                 joining.id
             ))),
             _ if error == Error::Unhealthy => Err(refused(
-                "the members that would be left have no healthy majority that keeps up with the leader; try again, solve the \
-                 problems that `xebec status` reports, or first remove the member that has them"
+                "the members that would be left have no healthy majority that has disk space and works together; try again, \
+                 solve the problems that `xebec status` reports, or first remove the member that has them"
                     .to_owned(),
             )),
             _ => Err(status(error)),

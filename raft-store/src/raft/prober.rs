@@ -181,8 +181,11 @@ impl Prober {
         }
     }
 
+    /// Returns the other members that have not responded to their last probe, or whose first probe has not ended.
     fn unreachable(&self) -> BTreeSet<u64> {
-        self.members.lock().iter().filter(|(_, member)| !member.responds).map(|(id, _)| *id).collect()
+        let (ids, members) = (self.member_ids(), self.members.lock());
+        let responds = |id: &u64| *id == self.peers.me.member || members.get(id).is_some_and(|member| member.responds);
+        ids.into_iter().filter(|id| !responds(id)).collect()
     }
 
     /// Returns whether entries of the leader's log have waited for a whole probe interval, in which this member has applied none.

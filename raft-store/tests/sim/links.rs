@@ -16,20 +16,32 @@ fn refuse(world: &mut World, links: &[(usize, usize)]) {
     world.net.reset(|from, to| links.contains(&(from, to)));
 }
 
+fn largest_group(world: &World, at: usize) -> usize {
+    let members = world.hosts[at].store().map(|store| store.health().members).unwrap_or_default();
+    MemberHealth::largest_group(&Vec::from_iter(members.iter().filter(|member| member.responds)))
+}
+
 /// self-repair.md: "Each probe also fetches whom the other member reaches".
 pub fn followers_apart(world: &mut World) {
     let [leader, one, other] = roles(world);
+    // Until then, the views of members that have just started are unknown.
+    world.pass(8_000);
     refuse(world, &[(one, other)]);
     for at in 0..3 {
-        world.require("only two members count", |world| {
-            let members = world.hosts[at].store().map(|store| store.health().members).unwrap_or_default();
-            MemberHealth::largest_group(&Vec::from_iter(members.iter().filter(|member| member.responds))) == 2
-        });
+        world.require("only two members count", |world| largest_group(world, at) == 2);
+    }
+    // Its first probe hangs, and must not count as a success meanwhile.
+    world.switch_off(one);
+    world.net.lock().refused.clear();
+    world.net.lock().blocked.insert((one, other));
+    world.switch_on(one);
+    for _ in 0..100 {
+        world.pass(100);
+        assert!(largest_group(world, leader) < 3, "a restart has hidden the link");
     }
     let id = world.member_id(leader);
     let removal = world.call(leader, |store| async move { store.member_remove(id).await.map(drop) });
     assert_eq!(world.await_response(&removal, 15_000), Some(Err(Error::Unhealthy)));
-    world.net.lock().refused.clear();
     world.calm();
 }
 
