@@ -16,8 +16,10 @@ fn refuse(world: &mut World, links: &[(usize, usize)]) {
     world.net.reset(|from, to| links.contains(&(from, to)));
 }
 
-fn largest_group(world: &World, at: usize) -> usize {
-    let members = world.hosts[at].store().map(|store| store.health().members).unwrap_or_default();
+fn largest_group(world: &mut World, at: usize) -> usize {
+    // The health depends on the host's own clock.
+    let health = world.call(at, |store| async move { store.health() });
+    let members = world.await_response(&health, 1_000).expect("the host runs").members;
     MemberHealth::largest_group(&Vec::from_iter(members.iter().filter(|member| member.responds)))
 }
 
