@@ -168,10 +168,13 @@ fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<
     };
     let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
     let ctl = cluster.ctls(&[0])?.swap_remove(1);
+    cluster.kill(2)?;
+    convert_data(&cluster.data(2), "0.4")?;
+    cluster.start(2)?;
+    cluster.await_response(&[2])?;
     enable(&ctl)?;
     is_enforced(&cluster.ctls(&[2])?[1])?;
     cluster.kill(2)?;
-    convert_data(&cluster.data(2), "0.4")?;
     cluster.start_with(2, old_store())?;
     eventually("the old release stops", WAIT_TIMEOUT, || {
         contains(&std::fs::read_to_string(cluster.directory().join("m2.log"))?, "has format 2")
