@@ -146,10 +146,7 @@ impl Queue {
             state.push(revision);
         }
         drop(state);
-        // A watcher of progress is woken when the hub has dispatched the revision, and would otherwise wake twice.
-        if !self.filter.request.progress {
-            self.arrived.notify_one();
-        }
+        self.arrived.notify_one();
         full
     }
 
