@@ -55,7 +55,7 @@ pub struct ClusterInfo {
     pub cluster: u64,
     pub members: Vec<(u64, MemberInfo)>,
     pub removed: Vec<u64>,
-    /// The newest data format that the member can read. It is 0 for releases that read only the first format.
+    /// A member of version 0.6 adds the first user or role only if all others respond with at least [`AUTH_FORMAT`] here.
     #[serde(default)]
     pub format: u32,
 }

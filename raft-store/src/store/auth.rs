@@ -11,9 +11,7 @@ use parking_lot::Mutex;
 use crate::command::Command;
 use crate::mvcc::Failure;
 use crate::mvcc::apply::attached_keys;
-use crate::mvcc::auth::{AUTH_FORMAT, AuthToken};
-use crate::peer::Kind;
-use crate::raft::ClusterInfo;
+use crate::mvcc::auth::AuthToken;
 use crate::*;
 
 /// The maximum number of tokens that a member remembers. Beyond it the longest-idle tokens are evicted, and their clients authenticate
@@ -33,8 +31,7 @@ impl Store {
         Store { auth_version, ..self.clone() }
     }
 
-    /// Replaces the stored users and roles `old` with `rows`, and sets whether authentication is enabled. Before the first such change, all
-    /// other members must respond and be able to apply it, which means that [`Self::members_without_auth`] must be empty.
+    /// Replaces the stored users and roles `old` with `rows`, and sets whether authentication is enabled.
     ///
     /// # Errors
     ///
@@ -50,19 +47,6 @@ impl Store {
             return Err(Error::RequestTooLarge);
         }
         self.inner.proposals.propose(Command::AuthChange(change)).await.map(drop)
-    }
-
-    /// Returns the other members that do not respond, or that run a release too old to apply changes of users and roles.
-    pub async fn members_without_auth(&self) -> Result<Vec<Member>, Error> {
-        let (peers, timeout) = (&self.inner.node.peers, self.inner.config.request_timeout());
-        let mut others = self.members(true).await?;
-        others.retain(|member| member.id != peers.me.member);
-        let asked = others.into_iter().map(|member| async move {
-            let response = peers.link(member.id).call(Kind::Members, Bytes::new(), timeout).await;
-            let info = serde_json::from_slice::<ClusterInfo>(&response.unwrap_or_default());
-            (info.unwrap_or_default().format < AUTH_FORMAT).then_some(member)
-        });
-        Ok(futures::future::join_all(asked).await.into_iter().flatten().collect())
     }
 
     /// Makes every member remember a token until it has been unused on that member for `ttl`. Tokens are not included in snapshots.

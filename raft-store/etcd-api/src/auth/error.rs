@@ -47,10 +47,6 @@ pub(crate) enum AuthError {
     PasswordTooLong,
     #[error("etcdserver: a master's store has no users and roles: its clients are restricted by certificates")]
     NotAllowed,
-    #[error(
-        "etcdserver: the first user or role needs every member running Xebec 0.3 or later: start, upgrade or remove {0}"
-    )]
-    OldMembers(String),
     #[error(transparent)]
     Store(#[from] raft_store::Error),
 }
@@ -66,7 +62,7 @@ impl From<AuthError> for Status {
                 Code::InvalidArgument
             }
             NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted
-            | PermissionNotGranted | NotEnabled | OldMembers(_) => Code::FailedPrecondition,
+            | PermissionNotGranted | NotEnabled => Code::FailedPrecondition,
             PermissionDenied => Code::PermissionDenied,
             InvalidToken => Code::Unauthenticated,
             NoPasswordUser | VerifyOnly | PasswordTooLong => Code::Unknown,

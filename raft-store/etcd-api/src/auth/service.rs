@@ -58,7 +58,7 @@ impl Front {
                 return Ok(self.current_header());
             }
             if old.rows.version == 0 {
-                self.check_first_change().await?;
+                require(self.options.auth.allows_users, AuthError::NotAllowed)?;
             }
             match self.store.replace_auth_rows(&old.rows, new.enabled, &new.encode()).await {
                 Err(Error::Fenced) => continue,
@@ -72,13 +72,6 @@ impl Front {
             return Ok(self.current_header());
         }
         Err(Error::TooManyRequests.into())
-    }
-
-    async fn check_first_change(&self) -> Result<(), AuthError> {
-        require(self.options.auth.allows_users, AuthError::NotAllowed)?;
-        let members = self.store.members_without_auth().await?;
-        let names: Vec<_> = members.iter().map(|m| format!("member {:x} ({})", m.id, m.name)).collect();
-        require(names.is_empty(), AuthError::OldMembers(names.join(", ")))
     }
 
     async fn hash_password(&self, password: String) -> Result<Vec<u8>, AuthError> {
