@@ -24,8 +24,7 @@ use crate::registry::Resource;
 /// write has succeeded.
 pub(crate) const PLANS_LIMIT: usize = 500;
 
-/// Fills in a Service's allocated addresses and ports, and returns the store operations to commit with the Service. `attempt` increases
-/// each time that the allocation is retried because a concurrent write got there first.
+/// Fills in a Service's allocated addresses and ports, and returns the store operations to commit with the Service.
 ///
 /// # Errors
 ///
@@ -35,14 +34,13 @@ pub(crate) fn plan(
     resource: &Resource,
     old: Option<&Value>,
     new: Option<&mut Value>,
-    attempt: usize,
 ) -> Result<ExtraOps, Status> {
     let mut extra_ops = ExtraOps::default();
     if resource.is("", "services") {
         match (old, new) {
             (old, Some(new)) => {
                 addresses::plan(core, old, new, &mut extra_ops)?;
-                ports::plan(core, old, new, attempt, &mut extra_ops)?;
+                ports::plan(core, old, new, &mut extra_ops)?;
             }
             (Some(old), None) => {
                 addresses::release(old, &mut extra_ops);

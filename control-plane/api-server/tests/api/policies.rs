@@ -379,3 +379,22 @@ async fn policy_sees_a_service_with_its_addresses_and_node_ports_and_a_rejected_
         refused(cluster.ask(Verb::Patch, &path, MERGE, &patch).await, 422, "has a node port");
     }
 }
+
+#[tokio::test]
+async fn policy_is_shown_no_node_port_that_another_service_holds() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let cluster = Cluster::start().await;
+    let service = |name: String, ports: Value| {
+        let metadata = json!({"name": name, "annotations": {"nodePort": r#"{"nodePort":32000}"#}});
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"type": "NodePort", "ports": ports}})
+    };
+    let held = (30000..31400).map(|port| json!({"name": format!("p{port}"), "port": port, "nodePort": port}));
+    cluster.post(SERVICES, &service("holder".into(), held.collect())).await;
+    let validation = json!({"expression": "object.spec.ports[0].nodePort >= 31400"});
+    let spec = json!({"matchConstraints": constraints("", "services"), "validations": [validation]});
+    enforce(&cluster, "validating", "upper-half", spec, json!({})).await;
+    cluster.post(SERVICES, &service("named".into(), json!([{"port": 80, "nodePort": 32000}]))).await;
+    for index in 0..20 {
+        cluster.post(SERVICES, &service(format!("s{index}"), json!([{"port": 80}]))).await;
+    }
+}

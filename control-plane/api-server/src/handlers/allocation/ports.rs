@@ -57,20 +57,14 @@ pub(super) fn held(service: &Value) -> BTreeSet<i64> {
 }
 
 /// Allocates the node ports for `new`, and releases those of `old` that `new` no longer has.
-pub(super) fn plan(
-    core: &Core,
-    old: Option<&Value>,
-    new: &mut Value,
-    attempt: usize,
-    extra_ops: &mut ExtraOps,
-) -> Result<(), Status> {
+pub(super) fn plan(core: &Core, old: Option<&Value>, new: &mut Value, extra_ops: &mut ExtraOps) -> Result<(), Status> {
     let before = old.map(held).unwrap_or_default();
     let mut after = held(new);
     for port in after.difference(&before) {
         check(core, new, *port)?;
     }
-    // Only when picking at random has failed is it worth looking at all Services.
-    let mut taken = if attempt > 2 { used(core) } else { BTreeSet::new() };
+    // Admission sees the chosen ports, so they must be free from the first attempt on.
+    let mut taken = if has_ports(new) || wants_health_port(new) { used(core) } else { BTreeSet::new() };
     taken.extend(before.iter().chain(&after));
     if has_ports(new)
         && let Some(ports) = new.pointer_mut("/spec/ports").and_then(Value::as_array_mut)
@@ -140,13 +134,17 @@ fn used(core: &Core) -> BTreeSet<i64> {
     let Some(cache) = core.caches.by_prefix("/registry/services/specs/") else {
         return BTreeSet::new();
     };
-    cache
-        .all(&Scope::everything())
-        .iter()
-        // Both fields end so, and few Services have one.
-        .filter(|service| memchr::memmem::find(&service.json(), b"odePort\"").is_some())
-        .flat_map(|service| held(&service.parse()))
-        .collect()
+    cache.all(&Scope::everything()).iter().flat_map(|service| held_in(&service.json())).collect()
+}
+
+/// Finds the node ports in a stored Service without parsing it. Both of their fields end alike, and no other such key has a number.
+fn held_in(json: &[u8]) -> Vec<i64> {
+    const KEY_END: &[u8] = b"odePort\":";
+    let number = |start: usize| {
+        let rest = &json[start + KEY_END.len()..];
+        str::from_utf8(&rest[..rest.iter().position(|byte| !byte.is_ascii_digit())?]).ok()?.parse().ok()
+    };
+    memchr::memmem::find_iter(json, KEY_END).filter_map(number).collect()
 }
 
 fn free(core: &Core, taken: &mut BTreeSet<i64>) -> Result<i64, Status> {

@@ -178,8 +178,8 @@ pub(crate) async fn update_object(
             super::latest(core, cx, resource).await?
         }
     };
-    for attempt in 0..ATTEMPTS_LIMIT {
-        match attempt_update(core, cx, resource, path, change, dry_run, &current, attempt).await {
+    for _ in 0..ATTEMPTS_LIMIT {
+        match attempt_update(core, cx, resource, path, change, dry_run, &current).await {
             Ok(Outcome::Done(json)) => return Ok(json),
             Ok(Outcome::Changed(Some(found))) => {
                 current = resource.present_one(found).await?;
@@ -263,7 +263,6 @@ async fn attempt_update(
     change: Change<'_>,
     dry_run: bool,
     current: &Arc<CachedObject>,
-    attempt: usize,
 ) -> Result<Outcome, Status> {
     let mut attributes = admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
     let json = current.json();
@@ -283,7 +282,7 @@ async fn attempt_update(
     let mut extra_ops = if is_finished {
         ExtraOps::default()
     } else {
-        allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?
+        allocation::plan(core, resource, Some(&old), Some(&mut object))?
     };
     let (mut object, settled) = validated(core, resource, path, attributes, object).await?;
     if is_finished {
