@@ -305,8 +305,8 @@ impl Supervisor {
             resolv_conf: std::path::absolute(self.config.resolv_conf.clone().unwrap_or_else(host_resolv_conf))?,
         };
         feed.send_line(&settings).await?;
-        // Version 0.6 saved no file while there was no ConfigMap. Saved Services show that the node would have seen one.
-        let files = custom.borrow_and_update().clone().or_else(|| (sources.saved)().map(|_| Files::new()));
+        // While the ConfigMap is unknown, the server forwards nothing, because the ConfigMap may ask for encryption.
+        let files = custom.borrow_and_update().clone();
         if let Some(files) = files {
             feed.send_line(&Update::Custom(files)).await?;
         }

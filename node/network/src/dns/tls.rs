@@ -18,8 +18,8 @@ use super::stream;
 
 /// The port of DNS over TLS.
 pub(super) const PORT: u16 = 853;
-/// The most unused connections that are kept for one resolver.
-const MAX_IDLE: usize = 16;
+/// The most unused connections that are kept for one resolver. Each further query of a burst needs a handshake.
+const MAX_IDLE: usize = 256;
 /// How long an unused connection stays usable, as in CoreDNS. A firewall may silently forget an older one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -79,12 +79,16 @@ fn target(to: &[&str], options: Options, context: &mut Context<'_>) -> Result<Ta
     }
 }
 
-fn tls_address(word: &str) -> Result<SocketAddr, Rejection> {
-    let address = word.strip_prefix("tls://").and_then(|rest| {
-        let usual_port = |address| SocketAddr::new(address, tls::PORT);
-        rest.parse().or(rest.parse().map(usual_port)).ok()
-    });
-    address.ok_or_else(|| Rejection::Resolver(word.to_owned()))
+/// Reads `tls://IP[%NAME][:PORT]`, where NAME is what the resolver's certificate must have.
+fn tls_address(word: &str) -> Option<(SocketAddr, Option<ServerName<'static>>)> {
+    let mut address = word.strip_prefix("tls://")?.to_owned();
+    let mut name = None;
+    if let Some(start) = address.find('%') {
+        let end = address[start..].find([':', ']']).map_or(address.len(), |length| start + length);
+        name = Some(ServerName::try_from(address.drain(start..end).skip(1).collect::<String>()).ok()?);
+    }
+    let usual_port = |address| SocketAddr::new(address, tls::PORT);
+    Some((address.parse().or(address.parse().map(usual_port)).ok()?, name))
 }
 
 /// Reads the options of a `forward` over TLS that a plain one does not have.
@@ -116,9 +120,12 @@ fn tls_target(
     others: &[&Directive],
     context: &mut Context<'_>,
 ) -> Result<Target, Rejection> {
-    let addresses = to.iter().map(|word| tls_address(word)).collect::<Result<Vec<_>, _>>()?;
+    let addresses = to.iter().map(|word| tls_address(word).ok_or_else(|| Rejection::Resolver((*word).to_owned())));
+    let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
     let trust = trust(others, context)?;
-    let resolvers = addresses.into_iter().map(|address| Resolver::with_tls(address, Some(trust.clone())));
+    let resolvers = addresses.into_iter().map(|(address, name)| {
+        Resolver::with_tls(address, Some(Trust { name: name.or_else(|| trust.name.clone()), ..trust.clone() }))
+    });
     let options = Options { force_tcp: true, ..options };
     Ok(Target::Resolvers(Arc::new(Forwarder::new(resolvers.collect(), false, options))))
 }

@@ -40,7 +40,11 @@ impl Secure {
     }
 
     fn client(&self, options: &str) -> Client {
-        let forward = format!("forward . tls://{} {{\n{options}\n}}", self.address);
+        self.client_of(&self.address.to_string(), options)
+    }
+
+    fn client_of(&self, resolver: &str, options: &str) -> Client {
+        let forward = format!("forward . tls://{resolver} {{\n{options}\n}}");
         let keys = [("a.override".into(), forward), ("ca.pem".into(), self.certificate.clone())];
         start_with_keys(Ipv4Addr::LOCALHOST.into(), &[], keys.into())
     }
@@ -71,4 +75,14 @@ async fn resolver_whose_certificate_does_not_verify_gets_no_query() {
     }
     assert!(resolver.connections.load(Relaxed) > 0);
     assert!(resolver.udp.try_recv(&mut [0; 512]).is_err());
+}
+
+#[tokio::test]
+async fn name_in_a_resolvers_address_is_what_its_certificate_must_have() {
+    let resolver = Secure::start().await;
+    for (name, expected) in [("dns.example", ResponseCode::NoError), ("other.example", ResponseCode::ServFail)] {
+        let client =
+            resolver.client_of(&format!("{}%{name}:{}", resolver.address.ip(), resolver.address.port()), "tls ca.pem");
+        assert_eq!(client.ask("a.example.", RecordType::A, Transport::Udp).await.metadata.response_code, expected);
+    }
 }
