@@ -5,6 +5,7 @@
 //! current objects and writes little keeps its usual history.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use history::Space;
@@ -28,6 +29,15 @@ struct Position {
     written: u64,
 }
 
+fn compacts_early(used: u64, quota: u64) -> bool {
+    quota_space(used + quota / 10, quota) != Space::Enough
+}
+
+/// Returns the rate of rewrites with which early compaction keeps up, or `None` while the quota is far from scarce.
+pub(crate) fn bulk_bytes_per_second(used: u64, quota: u64) -> Option<NonZeroU64> {
+    NonZeroU64::new(quota / 100).filter(|_| compacts_early(used, quota))
+}
+
 /// Returns how many bytes of the latest writes a compaction keeps, or `None` if the quota is far from scarce.
 fn bytes_to_keep(used: u64, quota: u64, is_out_of_space: bool, critical_periods: u32) -> Option<u64> {
     if critical_periods == LAST_RESORT_PERIOD || (is_out_of_space && !has_space(used, quota)) {
@@ -36,7 +46,7 @@ fn bytes_to_keep(used: u64, quota: u64, is_out_of_space: bool, critical_periods:
     } else if critical_periods > 0 {
         Some(quota / 100)
     } else {
-        (quota_space(used + quota / 10, quota) != Space::Enough).then_some(quota / 20)
+        compacts_early(used, quota).then_some(quota / 20)
     }
 }
 
@@ -91,6 +101,12 @@ mod tests {
             let keep = bytes_to_keep(used << 20, quota << 20, has_alarm, critical_periods);
             assert_eq!(keep, expected.map(|mebibytes| mebibytes << 20), "{used} of {quota}");
         }
+    }
+
+    #[test]
+    fn rewrites_are_paced_only_near_the_quota() {
+        let rate = |used: u64, quota: u64| bulk_bytes_per_second(used << 20, quota << 20).map(|rate| rate.get() >> 20);
+        assert_eq!([rate(690, 1000), rate(700, 1000), rate(9000, 0)], [None, Some(10), None]);
     }
 
     #[test]

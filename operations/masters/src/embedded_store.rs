@@ -281,6 +281,10 @@ impl Store for EmbeddedStore {
         self.store.commits()
     }
 
+    fn bulk_bytes_per_second(&self) -> Option<std::num::NonZeroU64> {
+        crate::early_compaction::bulk_bytes_per_second(self.store.used_bytes(), self.store.quota_bytes())
+    }
+
     fn is_stalled(&self) -> bool {
         self.store.is_stalled()
     }

@@ -83,7 +83,12 @@ impl Staging {
         private_folder(server)?;
         let lock = File::open(server)?;
         ensure!(lock.try_lock().is_ok(), "another restore or rejoin is in progress in {}", server.display());
-        finish(server)?;
+        if let Some(aside) = complete(server)? {
+            eprintln!(
+                "An interrupted restore or rejoin was completed first. The data from before that is in {}.",
+                aside.display()
+            );
+        }
         let staging = server.join(STAGING);
         if staging.exists() {
             fs::remove_dir_all(&staging)?;
@@ -101,10 +106,8 @@ impl Staging {
     /// Moves the staged files and directories into `DATA_DIR/server`, and moves those named in `remove` out of it. Returns the directory
     /// that keeps the replaced and removed ones, or `None` if there were none. That of a separate disk is preferred.
     pub fn commit(self, remove: &[&str]) -> Result<Option<PathBuf>> {
-        let plan = self.write_plan(remove)?;
-        finish(&self.server)?;
-        let places = plan.within.keys().map(|name| lost_and_found(&self.server, name)).chain([self.server.clone()]);
-        Ok(places.map(|place| place.join(&plan.aside)).find(|aside| aside.exists()))
+        self.write_plan(remove)?;
+        complete(&self.server)
     }
 
     /// Moves the new content of the directory `name` to that directory's disk, and returns the changes that replace the old content.
@@ -167,9 +170,14 @@ fn lost_and_found(server: &Path, name: &str) -> PathBuf {
 /// Moves the staged files into place as the committed plan file lists them, and resumes if an earlier attempt was interrupted. It does
 /// nothing if there is no plan file.
 pub fn finish(server: &Path) -> Result<()> {
+    complete(server).map(drop)
+}
+
+/// Carries out the plan, if there is one. Returns the directory that keeps what it has replaced.
+fn complete(server: &Path) -> Result<Option<PathBuf>> {
     let path = server.join(PLAN);
     let plan: Plan = match fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => serde_json::from_slice(&read?).with_context(|| format!("{} is damaged", path.display()))?,
     };
     let staged_within: Vec<_> = plan.within.keys().map(|name| lost_and_found(server, name).join(STAGING)).collect();
@@ -182,7 +190,9 @@ pub fn finish(server: &Path) -> Result<()> {
     atomic_file::remove(&path)?;
     sync(&server.join(STAGING))?;
     staged_within.iter().try_for_each(fs::remove_dir_all)?;
-    Ok(fs::remove_dir_all(server.join(STAGING))?)
+    fs::remove_dir_all(server.join(STAGING))?;
+    let places = plan.within.keys().map(|name| lost_and_found(server, name)).chain([server.to_owned()]);
+    Ok(places.map(|place| place.join(&plan.aside)).find(|aside| aside.exists()))
 }
 
 /// Returns the plan's renames that are still to be done, in order.

@@ -204,6 +204,11 @@ pub trait Store: Send + Sync + 'static {
         true
     }
 
+    /// Returns how fast work that can wait may rewrite objects, or `None` without a limit. Near the quota, compaction must keep up with it.
+    fn bulk_bytes_per_second(&self) -> Option<std::num::NonZeroU64> {
+        None
+    }
+
     /// Returns whether this member has stopped applying changes because its data is damaged.
     fn is_stalled(&self) -> bool;
 

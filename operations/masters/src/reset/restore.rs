@@ -221,7 +221,9 @@ impl Restore {
         };
         drop(current);
 
-        let mut outdated = vec![fencing::FILE, rejoin::FILE, join::FILE, FINDINGS, keys::rotation::FILE];
+        let mut outdated = vec![fencing::FILE, rejoin::FILE, join::FILE, FINDINGS];
+        // The snapshot may be from the middle of this cluster's rotation, which must then still be reported as incomplete.
+        outdated.extend((!is_own).then_some(keys::rotation::FILE));
         if !keys.is_same_cluster {
             // A master of the same cluster keeps the kubeconfig, by which it knows to keep its address.
             outdated.extend([

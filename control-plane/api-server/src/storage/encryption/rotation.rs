@@ -3,6 +3,7 @@
 //! is compacted. An interrupted rotation resumes when it is started again.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -46,9 +47,8 @@ impl EncryptedStore {
     /// Fails if the store does not respond.
     pub async fn status(&self) -> Result<EncryptionStatus, EncryptionError> {
         let ring = self.refresh().await?;
-        let at = self.inner().read_index().await?;
         let mut values = BTreeMap::new();
-        let mut pages = Pages::new(SECRETS_PREFIX, at);
+        let mut pages = Pages::new(SECRETS_PREFIX);
         while let Some(page) = pages.next(self).await? {
             for entry in page {
                 let name = match parts(&entry.value) {
@@ -94,26 +94,24 @@ impl EncryptedStore {
     /// Re-encrypts all stored values that are not encrypted with the key ring's primary key. Returns a store revision at which every value
     /// is encrypted with that key.
     async fn rewrite(&self, ring: &KeyRing) -> Result<Revision, EncryptionError> {
-        // Whatever is written after this revision is bound to this ring, or a newer one.
-        let at = self.inner().read_index().await?;
-        self.each_old(ring, at, |entry| self.write_again(entry)).await?;
-        let done = self.inner().read_index().await?;
-        let left = self.each_old(ring, done, |_| async { Ok(()) }).await?;
+        // Whatever is written from now on is bound to this ring, or a newer one.
+        self.each_old(ring, |entry| self.write_again(entry)).await?;
+        let left = self.each_old(ring, |_| async { Ok(()) }).await?;
         match left {
-            0 => Ok(done),
+            0 => Ok(self.inner().read_index().await?),
             left => Err(EncryptionError::NotRewritten(left)),
         }
     }
 
-    /// Runs `work` on each entry at revision `at` that is not encrypted under the ring's primary key, and returns their number.
-    async fn each_old<W, F>(&self, ring: &KeyRing, at: Revision, work: W) -> Result<usize, EncryptionError>
+    /// Runs `work` on each entry that is not encrypted under the ring's primary key, and returns their number.
+    async fn each_old<W, F>(&self, ring: &KeyRing, work: W) -> Result<usize, EncryptionError>
     where
         W: Fn(Entry) -> F,
         F: Future<Output = Result<(), EncryptionError>>,
     {
         let mut count = 0;
         for prefix in ENCRYPTED_PREFIXES {
-            let mut pages = Pages::new(prefix, at);
+            let mut pages = Pages::new(prefix);
             while let Some(mut page) = pages.next(self).await? {
                 page.retain(|entry| !ring.is_current(&entry.value));
                 count += page.len();
@@ -125,6 +123,10 @@ impl EncryptedStore {
 
     /// Re-encrypts an entry, unless another writer has changed it since, in which case it already uses the new key.
     async fn write_again(&self, entry: Entry) -> Result<(), EncryptionError> {
+        if let Some(rate) = self.inner().bulk_bytes_per_second() {
+            tokio::time::sleep(Duration::from_secs_f64((entry.value.len() * CONCURRENT) as f64 / rate.get() as f64))
+                .await;
+        }
         let key = entry.key.clone();
         let op = match self.ring().decrypt(&entry.key, &entry.value) {
             Ok(value) => Op::Put { key, value, lease: entry.lease },
@@ -144,15 +146,15 @@ impl EncryptedStore {
     }
 }
 
-/// Reads encrypted store entries page by page, without decrypting them. All pages are read at the same revision.
+/// Reads encrypted store entries page by page, without decrypting them. Each page is of the latest revision, because a rotation's own
+/// writes may get an earlier one compacted.
 struct Pages {
     range: Option<KeyRange>,
-    at: Revision,
 }
 
 impl Pages {
-    fn new(prefix: &str, at: Revision) -> Self {
-        Self { range: Some(KeyRange::prefix(prefix.as_bytes())), at }
+    fn new(prefix: &str) -> Self {
+        Self { range: Some(KeyRange::prefix(prefix.as_bytes())) }
     }
 
     async fn next(&mut self, store: &EncryptedStore) -> Result<Option<Vec<Entry>>, EncryptionError> {
@@ -160,11 +162,30 @@ impl Pages {
             return Ok(None);
         };
         let inner = store.inner();
-        let page = inner.range(range.clone(), PAGE_ENTRIES, self.at).await?;
+        let page = inner.range(range.clone(), PAGE_ENTRIES, 0).await?;
         if let (true, Some(last)) = (page.more, page.entries.last()) {
             range.start = Bytes::from([&last.key[..], b"\0"].concat());
             self.range = Some(range);
         }
         Ok(Some(page.entries))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{master, put};
+    use super::*;
+
+    #[tokio::test]
+    async fn pages_go_on_after_a_compaction() {
+        let store = master().await.encrypted;
+        for index in 0..=PAGE_ENTRIES {
+            put(&store, &format!("{SECRETS_PREFIX}ns/{index}"), "{}").await;
+        }
+        let mut pages = Pages::new(SECRETS_PREFIX);
+        assert!(pages.next(&store).await.expect("read").is_some());
+        put(&store, &format!("{SECRETS_PREFIX}ns/0"), "{}").await;
+        store.compact(store.applied()).await.expect("compacted");
+        assert_eq!(pages.next(&store).await.expect("read").map(|page| page.len()), Some(1));
     }
 }

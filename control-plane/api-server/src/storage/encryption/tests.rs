@@ -12,9 +12,9 @@ use crate::storage::store::{Compare, KeyRange, Op, Store, StoreError, Txn};
 
 const SECRET: &str = "/registry/secrets/ns/a";
 
-struct Master {
+pub(super) struct Master {
     memory: MemoryStore,
-    encrypted: EncryptedStore,
+    pub(super) encrypted: EncryptedStore,
     roots: Arc<Roots>,
 }
 
@@ -32,7 +32,7 @@ fn roots(text: &str) -> Arc<Roots> {
     Arc::new(Roots(text.to_owned().into()))
 }
 
-async fn master() -> Master {
+pub(super) async fn master() -> Master {
     let (memory, roots) = (MemoryStore::default(), roots(&new_root_key(&[])));
     let encrypted = open(&memory, &roots).await.expect("opens");
     Master { memory, encrypted, roots }
@@ -42,7 +42,7 @@ async fn open(memory: &MemoryStore, roots: &Arc<Roots>) -> Result<EncryptedStore
     EncryptedStore::open(Arc::new(memory.clone()), roots.clone()).await
 }
 
-async fn put(store: &dyn Store, key: &str, value: &str) {
+pub(super) async fn put(store: &dyn Store, key: &str, value: &str) {
     let txn = Txn {
         then: vec![Op::Put {
             key: Bytes::copy_from_slice(key.as_bytes()),
