@@ -1,25 +1,34 @@
-//! The node's health check `disk`, which checks the free bytes and inodes on the file system of the data directory. While it fails, the
-//! DiskPressure condition is True, even before the eviction manager has started.
+//! The node's health check `disk`, which checks that the data directory has free bytes and inodes, and that it and the pods' logs can be
+//! written. While it fails, the DiskPressure condition is True, so the node takes no new pods. Only the eviction manager evicts any.
 
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use file_util::disk_space::DiskSpace;
-
+use health::{Check, Problem};
 use node_core::config::AgentConfig;
 use node_core::thresholds::{Signal, Thresholds};
+use node_runtime::logs::LOG_ROOT;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 
 const PERIOD: Duration = Duration::from_secs(5);
-const STAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// While all is well, only every so many rounds write, which spares flash memory.
+const ROUNDS_PER_WRITE: u32 = 6;
+/// How long a round may take. A busy SD card can need half a minute to sync a file.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK: &str = "disk";
 /// The free disk space below which no pod starts, regardless of `--eviction-hard`.
 const MIN_FREE_BYTES: u64 = 4 << 20;
 const MIN_FREE_INODES: u64 = 64;
 const FIX: &str = "delete pods, images or files on that filesystem, or enlarge it";
+const WRITE_FIX: &str = "see `dmesg` for errors of that disk, and repair or replace it";
 
 /// Returns a message if the disk at `path` has too few free bytes or inodes. The message names the threshold and not the free amount, so it
 /// stays the same while that amount changes.
-pub(super) fn shortage_at(hard: &Thresholds, path: &Path) -> Option<String> {
+fn shortage_at(hard: &Thresholds, path: &Path) -> Option<String> {
     shortage(hard, DiskSpace::of(path).ok()?)
 }
 
@@ -36,26 +45,76 @@ fn shortage(hard: &Thresholds, disk: DiskSpace) -> Option<String> {
     }
 }
 
-/// Periodically updates the health check `disk`. Never returns.
-pub(crate) async fn probe_disk(config: Arc<AgentConfig>) {
-    let check = config.health.check("disk", FIX);
-    let probe = || {
-        let config = config.clone();
-        async move {
-            let look = move || {
-                let short = shortage_at(&config.kubelet.eviction_hard, &config.data_dir)?;
-                Some(format!("{short} in {}", config.data_dir.display()))
-            };
-            let cause = tokio::task::spawn_blocking(look).await;
-            cause.ok().flatten().map_or(Ok(()), Err)
+/// Returns why the node has DiskPressure whatever the eviction manager says. It looks at the free space itself, so that the first status of
+/// a run does not lack it.
+pub(super) fn pressure(config: &AgentConfig, problems: &[Problem]) -> Option<String> {
+    let reported = || Some(problems.iter().find(|problem| problem.check == CHECK)?.cause.clone());
+    shortage_at(&config.kubelet.eviction_hard, &config.data_dir).or_else(reported)
+}
+
+/// Writes and syncs a file without a name, so that nothing stays behind.
+fn write_to(directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    let mut file = tempfile::tempfile_in(directory)?;
+    file.write_all(b"x")?;
+    file.sync_data()
+}
+
+/// Returns what is wrong with the disks, and its fix.
+fn look(config: &AgentConfig, writes: bool) -> Option<(String, &'static str)> {
+    if let Some(short) = shortage_at(&config.kubelet.eviction_hard, &config.data_dir) {
+        return Some((format!("{short} in {}", config.data_dir.display()), FIX));
+    }
+    [&config.data_dir, Path::new(LOG_ROOT)].into_iter().filter(|_| writes).find_map(|directory| {
+        let error = write_to(directory).err()?;
+        let fix = if error.kind() == io::ErrorKind::StorageFull { FIX } else { WRITE_FIX };
+        Some((format!("cannot write to {}: {error}", directory.display()), fix))
+    })
+}
+
+/// Runs one round on a thread of its own. If it stalls, the check says so until that thread has returned, and no second one is started.
+async fn report(check: &Check, data_dir: &Path, round: impl Future<Output = Option<(String, &'static str)>>) {
+    let mut round = std::pin::pin!(round);
+    let problem = match timeout(STALL_TIMEOUT, &mut round).await {
+        Ok(problem) => problem,
+        Err(_) => {
+            let cause =
+                format!("the disk of {} or {LOG_ROOT} has not responded for {STALL_TIMEOUT:?}", data_dir.display());
+            check.fail_with_fix(cause, WRITE_FIX);
+            round.await
         }
     };
-    check.probe(PERIOD, STAT_TIMEOUT, probe).await;
+    check.fail_each(problem);
+}
+
+/// Periodically updates the health check `disk`. Never returns.
+pub(crate) async fn probe_disk(config: Arc<AgentConfig>) {
+    let check = config.health.check(CHECK, FIX);
+    for round in (0..ROUNDS_PER_WRITE).cycle() {
+        let (shared, writes) = (config.clone(), round == 0 || !check.passes());
+        let thread = spawn_blocking(move || look(&shared, writes));
+        report(&check, &config.data_dir, async { thread.await.ok().flatten() }).await;
+        sleep(PERIOD).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_disk_fails_the_check_until_it_responds_and_a_slow_one_does_not() {
+        let check = health::Health::default().check(CHECK, FIX);
+        for (seconds, passes_meanwhile) in [(45, true), (600, false)] {
+            let round = async {
+                sleep(Duration::from_secs(seconds)).await;
+                assert_eq!(check.passes(), passes_meanwhile, "{seconds}");
+                None
+            };
+            report(&check, Path::new("/data"), round).await;
+            assert!(check.passes());
+        }
+    }
 
     #[test]
     fn disk_health_check_fails_on_too_few_free_bytes_or_inodes_even_without_eviction_thresholds() {

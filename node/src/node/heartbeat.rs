@@ -24,12 +24,11 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::disk::shortage_at;
 use super::lasting::Lasting;
 use super::readiness::Grace;
 use super::registration::Registration;
 use super::status::{LocalState, RuntimeView, events};
-use super::{readiness, status};
+use super::{disk, readiness, status};
 
 /// The update interval of the node's status while the node is not ready, or the status cannot be written.
 const RETRY: Duration = Duration::from_secs(1);
@@ -83,7 +82,7 @@ impl Heartbeat {
             let problems = self.config.health.problems();
             let local = LocalState {
                 pressures: pressures.borrow_and_update().clone(),
-                disk_shortage: shortage_at(&self.config.kubelet.eviction_hard, &self.config.data_dir),
+                disk_shortage: disk::pressure(&self.config, &problems),
                 devices: self.devices.borrow_and_update().clone(),
                 volume_bytes: *self.volume_bytes.borrow_and_update(),
                 is_shutting_down: *shutdown.borrow_and_update(),
