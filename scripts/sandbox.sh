@@ -161,8 +161,9 @@ case ${1-} in
     mount -n --make-rshared /
     create_network
     unset HIERARCHIES
+    mkdir /run/watchdogs
     # kubectl keys its cache by address, and all sandboxes have the same addresses.
-    TMPDIR=$XEBEC_SANDBOX KUBECACHEDIR=/run/kube-cache run "$@"
+    XEBEC_WATCHDOG_STAND_IN=/run/watchdogs TMPDIR=$XEBEC_SANDBOX KUBECACHEDIR=/run/kube-cache run "$@"
     ;;
 '' | -*)
     echo "usage: $0 COMMAND..." >&2

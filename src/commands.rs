@@ -79,7 +79,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Ctr(args) => ctr::run("ctr", "the package containerd", args),
         Command::Crictl(args) => ctr::run("crictl", "a release of kubernetes-sigs/cri-tools", args),
         Command::ClusterDns { cluster_domain, log_level, .. } => cluster_dns::run(&cluster_domain, log_level),
-        Command::FenceWatchdog { agent_dir } => Ok(runtime()?.block_on(node::fence_watchdog(&agent_dir))?),
+        Command::FenceWatchdog { .. } => Ok(node::fence_watchdog()?),
         Command::PoolStandby { agent_dir, node_name, cluster, addresses } => {
             Ok(node::pool_standby(&agent_dir, &node_name, cluster, &addresses)?)
         }

@@ -19,7 +19,7 @@ use node_core::api::Servers;
 use node_core::config::AgentConfig;
 use node_core::error::AgentError;
 use node_core::events::Recorder;
-use node_core::self_fence::Contact;
+use node_core::self_fence::SelfFence;
 use node_core::tasks::{Outcome, Tasks};
 use node_network::{PolicyGate, ServiceCache};
 use node_pods::host_ports::HostPorts;
@@ -134,7 +134,9 @@ struct Agent {
     conditions: node_resources::eviction::Conditions,
     /// The bytes that local volumes have reserved on the disk that holds pods' ephemeral storage.
     volume_bytes: tokio::sync::watch::Sender<u64>,
-    contact: Option<Contact>,
+    fence: Option<SelfFence>,
+    /// Whether the API's pods have been listed, so that each has a worker.
+    knows_pods: tokio::sync::watch::Sender<bool>,
 }
 
 impl Agent {
@@ -174,7 +176,8 @@ impl Agent {
             policy_gate: Arc::default(),
             conditions: Default::default(),
             volume_bytes: Default::default(),
-            contact: config.self_fence.then(Contact::now),
+            fence: config.self_fence.then(SelfFence::default),
+            knows_pods: Default::default(),
             config,
             tasks,
             client,
@@ -223,12 +226,17 @@ impl Agent {
             failover: self.failover.clone(),
             name: config.node_name.clone(),
             registration: self.registrar.state.subscribe(),
-            contact: self.contact.clone(),
+            fence: self.fence.clone(),
             check: api::check(&config.health),
         };
         tasks.keep_running("node-lease", lease, LeaseHolder::run);
-        let fencing = (config.clone(), self.contact.clone(), self.registrar.state.subscribe());
-        tasks.keep_running("fence-watchdog", fencing, self_fence::run_watchdog);
+        let promise = self_fence::Promise {
+            config: config.clone(),
+            fence: self.fence.clone(),
+            registrar: self.registrar.clone(),
+            knows_pods: self.knows_pods.subscribe(),
+        };
+        tasks.keep_running("self-fence-task", promise, self_fence::Promise::keep);
         let heartbeat = Heartbeat {
             client: self.heartbeat_client.clone(),
             config: config.clone(),

@@ -28,6 +28,7 @@ mod offline;
 mod preflight;
 mod reconnect;
 mod runtime_class;
+mod unknown_pods;
 
 pub use node_core::config::{
     AgentConfig, CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT,
@@ -38,7 +39,7 @@ pub use node_core::removal::remove_tree;
 pub use node_core::shutdown::Shutdown;
 pub use node_core::sysctls::{UnsafeSysctls, is_safe_only_after};
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
-pub use node_pods::fence::{COMMAND as FENCE_WATCHDOG_COMMAND, watch as fence_watchdog};
+pub use node_pods::fence::{COMMAND as FENCE_WATCHDOG_COMMAND, run as fence_watchdog};
 pub use node_runtime::containerd::{RegistryFindings, check_registries, client_environment};
 pub use node_runtime::images::has_imported_archives;
 pub use node_runtime::images::node_credentials::check_credential_providers;

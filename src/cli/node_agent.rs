@@ -38,7 +38,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub nodeport_addresses: Vec<node::NodePortAddresses>,
     /// Stop this node's replaceable pods when no master has been reachable for as long as the cluster waits before it replaces
-    /// them, so that their replacements can start safely, including those of StatefulSets.
+    /// them, so that their replacements can start safely, including those of StatefulSets. If that fails, the kernel's
+    /// softdog resets the machine.
     #[arg(long)]
     pub self_fence: bool,
     /// Start this node's pods after a reboot even if no master responds. They are stored in the data directory for that, with

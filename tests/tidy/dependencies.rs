@@ -28,6 +28,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ("lib/corev1-helpers", IO, "it is pure"),
     ("lib/features", IO, "it is pure"),
     ("lib/network-policy", IO, "it is pure"),
+    ("lib/self-fence", IO, "it is pure"),
     ("lib", &["api-machinery", "raft-store", "node-io"], "a library serves every part"),
     ("node", STORE, "the agent knows only HTTP and CRI"),
     ("node", &["api-machinery"], "the agent knows only HTTP and CRI"),

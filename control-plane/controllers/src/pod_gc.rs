@@ -8,30 +8,24 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use api_client::storage::claim_names;
 use api_client::{Change, DeleteOptions, Informer, ObjectKey, Patch, Summaries, is_not_found};
-use corev1_helpers::toleration_seconds;
 use dyn_async::dyn_async;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
+use self_fence::{is_fencing, is_pinned_to, replace_at};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::context::{Context, Controller, Queue, after, until};
+use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, LEASE_NAMESPACE, pods_by_node};
 use crate::support::{Batcher, LONG_BATCH, Meta, PodSummary, is_ready_node, is_terminal, node_name, taints};
 use crate::taint_eviction::disruption_target;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-/// The annotation on nodes whose agents terminate their pods when they reach no master (`--self-fence`).
-const SELF_FENCE: &str = "xebec.io/self-fence";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// The minimum time that a self-fencing agent waits after its last contact with a master before it terminates a pod.
-const FENCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
-/// How late a self-fencing node may be in killing a pod.
-const FENCE_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 /// How long a node may be missing before its pods are deleted, because it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// The name of the index of finished pods.
@@ -84,6 +78,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         queue: queue.clone(),
         pods,
         nodes,
+        claims: context.informer(),
+        volumes: context.informer(),
         summaries: context.pod_summaries(),
         missing,
         renewals: watch_renewals(context),
@@ -108,47 +104,14 @@ fn is_out_of_service(node: &Node) -> bool {
     !is_ready_node(node) && taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// Returns whether the node is self-fencing and unreachable, so that its agent is terminating its pods.
-fn is_fencing(node: &Node) -> bool {
-    let mut annotations = node.metadata.annotations.iter().flatten();
-    annotations.any(|(key, value)| key == SELF_FENCE && value == "true") && is_unreachable(node)
-}
-
-fn is_unreachable(node: &Node) -> bool {
-    taints(node).iter().any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
-}
-
-/// Returns whether the node has reported that it knows the spec of this terminating pod. If not, it may act on longer tolerations.
-fn is_spec_observed(pod: &Pod) -> bool {
-    let observed = pod.status.as_ref().and_then(|status| status.observed_generation);
-    // A node that runs the pod knows its first generation, and the deletion has added one.
-    pod.metadata.generation.unwrap_or(1) - 1 <= observed.unwrap_or(0).max(1)
-}
-
-/// Returns the time by which an unreachable node that fences itself has certainly terminated the pod. That is the latest time at which the
-/// node's agent starts to terminate the pod, plus the pod's grace period.
-///
-/// The node counts from the time at which it last `renewed` its Lease. That can be after the taint, which only a new status removes.
-fn fenced_at(pod: &Pod, node: &Node, renewed: Option<Timestamp>) -> Option<Timestamp> {
-    let mut all = taints(node).iter().filter(|_| is_fencing(node) && is_spec_observed(pod));
-    let unreachable = all.find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
-    let tainted = unreachable.time_added.as_ref()?.0;
-    let since = renewed.map_or(tainted, |at| after(at, FENCE_MARGIN).max(tainted));
-    let tolerated = SignedDuration::from_secs(toleration_seconds(pod, unreachable)?);
-    let begun = after(since.max(pod.created()), tolerated).max(after(since, FENCE_TIMEOUT));
-    let spec = pod.spec.as_ref()?;
-    // The node may or may not have heard of the deletion's own grace period.
-    let of_deletion = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
-    let grace = spec.termination_grace_period_seconds.unwrap_or(30).max(of_deletion).max(0);
-    Some(after(begun, SignedDuration::from_secs(grace)))
-}
-
 struct PodGc {
     context: Context,
     queue: Queue,
     pods: Informer<Pod>,
     summaries: Summaries<PodSummary>,
     nodes: Informer<Node>,
+    claims: Informer<PersistentVolumeClaim>,
+    volumes: Informer<PersistentVolume>,
     missing: Missing,
     renewals: Renewals,
 }
@@ -188,7 +151,7 @@ impl PodGc {
         let now = self.context.now();
         let silence = self.renewals.lock().get(node.name()).map(Instant::elapsed);
         let renewed = silence.and_then(|silence| now.checked_sub(silence).ok());
-        match fenced_at(pod, node, renewed) {
+        match replace_at(pod, node, renewed).filter(|_| self.has_only_movable_volumes(pod, node)) {
             Some(at) if at > now => {
                 self.queue.add_after(key.clone(), until(now, at));
                 Ok(())
@@ -196,6 +159,16 @@ impl PodGc {
             Some(_) => self.remove(pod, None).await,
             None => Ok(()),
         }
+    }
+
+    /// Returns whether all of the pod's PersistentVolumes can be read, and none keeps it on its node. Otherwise the node may have spared it.
+    fn has_only_movable_volumes(&self, pod: &Pod, node: &Node) -> bool {
+        claim_names(pod).all(|(name, _)| {
+            let claim = self.claims.get(&ObjectKey::new(pod.namespace(), &*name));
+            let volume = claim
+                .and_then(|claim| self.volumes.get(&ObjectKey::new("", claim.spec.as_ref()?.volume_name.as_deref()?)));
+            volume.is_some_and(|volume| !is_pinned_to(&volume, node.name()))
+        })
     }
 
     async fn orphaned(&self, key: &ObjectKey, pod: &Pod, node: &str) -> Outcome {
@@ -276,38 +249,6 @@ fn surplus(mut finished: Vec<Arc<PodSummary>>, threshold: usize) -> Vec<Arc<PodS
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pods_of_a_self_fencing_node_are_deleted_after_toleration_and_grace_period() {
-        let check = |fences: &str, seconds: i64, grace: i64, expect: Option<&str>| {
-            let node = json!({"metadata": {"annotations": {SELF_FENCE: fences}}, "spec": {"taints": [
-                {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
-            let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
-            let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 5},
-                "spec": {"containers": [], "terminationGracePeriodSeconds": grace, "tolerations": [toleration]}});
-            let node = serde_json::from_value(node).expect("a node");
-            let pod = serde_json::from_value(pod).expect("a pod");
-            let found = fenced_at(&pod, &node, None).map(|at| at.to_string());
-            assert_eq!(found.as_deref(), expect);
-        };
-        check("true", 300, 10, Some("2026-01-01T01:04:10Z"));
-        check("true", 0, 10, Some("2026-01-01T00:59:50Z"));
-        check("true", 0, 1, Some("2026-01-01T00:59:45Z"));
-        check("false", 0, 10, None);
-    }
-
-    #[test]
-    fn pod_is_not_deleted_if_its_self_fencing_node_has_missed_an_edit() {
-        let node = json!({"metadata": {"annotations": {SELF_FENCE: "true"}}, "spec": {"taints": [
-            {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
-        let node: Node = serde_json::from_value(node).expect("a node");
-        for (generation, observed, expect) in [(2, 0, true), (2, 1, true), (3, 2, true), (3, 1, false), (3, 0, false)] {
-            let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z", "generation": generation},
-                "spec": {"containers": []}, "status": {"observedGeneration": observed}});
-            let pod: Pod = serde_json::from_value(pod).expect("a pod");
-            assert_eq!(fenced_at(&pod, &node, None).is_some(), expect, "{generation} {observed}");
-        }
-    }
 
     #[test]
     fn surplus_finished_pods_are_deleted_in_the_order_evicted_first_then_oldest_first() {

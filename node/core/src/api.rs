@@ -39,7 +39,7 @@ const NO_DESCRIPTORS_FIX: &str = "raise LimitNOFILE of the agent's service, or f
 pub const CHECK: &str = "api-server";
 
 pub fn check(health: &Health) -> Check {
-    let fix = "start a master, or fix the network path to it; pods keep running meanwhile";
+    let fix = "start a master, or fix the network path to it; pods keep running meanwhile, except with --self-fence";
     health.check(CHECK, fix)
 }
 

@@ -1,105 +1,158 @@
-//! Self-fencing: when no master is reachable, the node terminates its pods before the cluster starts replacements for them.
-//!
-//! The cluster measures time from the last renewal of the node's Lease. It waits for the node grace period, then for as long as the pod
-//! tolerates an unreachable node, and then deletes the pod and creates another. The node measures time from when it sent the last
-//! successful renewal, which is earlier, and does not wait for the grace period. So its pods have terminated before they are replaced.
-//!
-//! Pods that tolerate an unreachable node indefinitely, such as those of DaemonSets, keep running. This module must not depend on how pods
-//! are terminated.
+//! What the parts of a self-fencing agent share: the node's last contact with a master, and the pods that it must stop without one. The
+//! rules are in the crate `self-fence` (ADR 0165). This module must not depend on how pods are stopped.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use corev1_helpers::toleration_seconds;
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
-use k8s_openapi::jiff;
-use parking_lot::Mutex;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use self_fence::{READ_MARGIN, is_lost, kill_after, stop_after};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::spec;
 
-/// The annotation that marks a Node as self-fencing: its agent terminates the node's pods when it cannot reach any master. The pods of such
-/// a node may therefore be replaced when the node is unreachable.
-pub const ANNOTATION: &str = "xebec.io/self-fence";
-/// The status reason of a pod that was terminated by self-fencing.
-pub const REASON: &str = "NodeUnreachable";
-/// The minimum time without contact with a master before a self-fencing node terminates any pod. It equals the duration of the node's
-/// Lease, and ensures that a short outage of the masters terminates no pods.
-pub const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
-/// How long a pod may outlast its grace period before it is overdue. This must be well below the node grace period.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The safety margin that is subtracted from the time of the last contact with a master, if that contact was only a read of the Node and
-/// not a Lease renewal. A read does not restart the node's grace period, so the Node may be marked unreachable a moment later.
-const MARGIN: Duration = Duration::from_secs(20);
+/// A pod that `xebec-fence` kills when it is overdue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fenced {
+    pub uid: String,
+    pub name: String,
+    /// The time without a contact after which the pod is overdue.
+    pub kill_after: Duration,
+}
 
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-
-/// The last time at which the masters are known to have seen this node alive.
+/// The state of self-fencing in one run of the agent. Clones share it.
 #[derive(Clone)]
-pub struct Contact(Arc<Mutex<Instant>>);
+pub struct SelfFence(watch::Sender<State>);
 
-impl Contact {
-    /// Creates a `Contact` that records the current time as the last time at which the masters saw this node alive.
-    pub fn now() -> Contact {
-        Contact(Arc::new(Mutex::new(Instant::now())))
+struct State {
+    started: Instant,
+    /// The last time at which the masters are known to have seen this node alive.
+    contact: Option<Instant>,
+    /// The pods that have not stopped, by UID.
+    pods: BTreeMap<String, Tracked>,
+    /// The number of changes of `pods`.
+    revision: u64,
+    /// The revision that `xebec-fence` knows.
+    delivered: u64,
+    /// Whether the Node is known to have no promise, and the agent makes none.
+    is_off: bool,
+}
+
+#[derive(Default)]
+struct Tracked {
+    fenced: Option<Fenced>,
+    /// Whether a volume keeps the pod on this node.
+    is_pinned: bool,
+    /// Whether the pod has been overdue. It may have been killed and replaced, so no later contact lets it run again.
+    has_expired: bool,
+    /// The revision at which `fenced` last changed.
+    revision: u64,
+}
+
+impl Default for SelfFence {
+    fn default() -> SelfFence {
+        let (started, pods) = (Instant::now(), BTreeMap::new());
+        SelfFence(watch::Sender::new(State { started, contact: None, pods, revision: 0, delivered: 0, is_off: false }))
+    }
+}
+
+impl SelfFence {
+    /// Records that a renewal of the Lease, sent at `sent_at`, has succeeded.
+    pub fn renewed(&self, sent_at: Instant) {
+        self.0.send_modify(|state| {
+            let silence = state.contact.filter(|_| !state.is_off).map(|at| at.elapsed());
+            for tracked in state.pods.values_mut() {
+                tracked.has_expired |= tracked.fenced.as_ref().is_some_and(|pod| silence >= Some(pod.kill_after));
+            }
+            state.contact = state.contact.max(Some(sent_at));
+        });
     }
 
-    /// Returns the time since the last contact.
-    pub fn silence(&self) -> Duration {
-        self.0.lock().elapsed()
-    }
-
-    /// Records that a Lease renewal that was sent at `requested_at` has succeeded.
-    pub fn made(&self, requested_at: Instant) {
-        *self.0.lock() = requested_at;
-    }
-
-    /// Records that a read of the Node, sent at `requested_at`, has succeeded although the Lease renewal was rejected. This counts as
-    /// contact with the cluster until the cluster marks the Node unreachable, because the node's pods are not replaced before that.
-    pub fn read_node(&self, node: &Node, requested_at: Instant) {
-        if let Some(at) = requested_at.checked_sub(MARGIN).filter(|_| !is_lost(node)) {
-            let mut last = self.0.lock();
-            *last = at.max(*last);
+    /// Records that a read of the Node, sent at `sent_at`, has succeeded although a renewal was rejected. This is a contact until the Node is
+    /// marked unreachable, because no pod is replaced before that.
+    pub fn read_node(&self, node: &Node, sent_at: Instant) {
+        if let Some(at) = sent_at.checked_sub(READ_MARGIN).filter(|_| !is_lost(node)) {
+            self.renewed(at);
         }
     }
 
-    /// Returns the time at which this node must terminate the pod if it cannot reach a master before then, or `None` if the pod may keep
-    /// running indefinitely. The remaining time is measured with a monotonic clock, and is added to the wall-clock time `now`.
-    pub fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
-        let left = fence_delay(pod)?.saturating_sub(self.silence());
-        now.checked_add(left).ok()
+    /// Waits for the first contact of this run, and returns the last one.
+    pub async fn contact(&self) -> Instant {
+        let mut state = self.0.subscribe();
+        let contact = state.wait_for(|state| state.contact.is_some()).await.ok().and_then(|state| state.contact);
+        contact.expect("the sender lives in `self`")
     }
-}
 
-/// Returns whether the cluster has marked the Node unreachable.
-fn is_lost(node: &Node) -> bool {
-    let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
-    let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
-    taints.any(|taint| taint.key == UNREACHABLE) || conditions.any(|c| c.type_ == "Ready" && c.status == "Unknown")
-}
+    /// Says whether the node may have a promise. Without one it stops no pod, and pods need not wait for `xebec-fence`.
+    pub fn set_on(&self, is_on: bool) {
+        self.0.send_modify(|state| state.is_off = !is_on);
+    }
 
-/// Returns whether the Node of a self-fencing agent may have the [`ANNOTATION`]. It must not gain it while it is marked unreachable,
-/// because the cluster would conclude that its pods have been fenced during that time.
-pub fn may_annotate(node: &Node) -> bool {
-    !is_lost(node) || node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ANNOTATION))
-}
+    /// Records the current spec of a pod that has not stopped. Returns whether the pod may act on it, which needs `xebec-fence` to know it.
+    pub fn track(&self, pod: &Pod) -> bool {
+        let uid = spec::uid(pod);
+        let mut is_guarded = false;
+        self.0.send_if_modified(|state| {
+            let tracked = state.pods.entry(uid.to_owned()).or_default();
+            let limit = kill_after(pod).filter(|_| !tracked.is_pinned && !spec::is_static(pod));
+            let has_changed = limit != tracked.fenced.as_ref().map(|fenced| fenced.kill_after);
+            if has_changed {
+                state.revision += 1;
+                tracked.revision = state.revision;
+                tracked.fenced =
+                    limit.map(|kill_after| Fenced { uid: uid.into(), name: spec::format_pod(pod), kill_after });
+            }
+            is_guarded = state.is_off || limit.is_none() || tracked.revision <= state.delivered;
+            has_changed
+        });
+        is_guarded
+    }
 
-/// Returns whether the pod should have stopped, with its grace period, on a node that has reached no master for `silence`.
-pub fn is_overdue(pod: &Pod, silence: Duration) -> bool {
-    let grace = Duration::from_secs(spec::grace_period_seconds(pod).unsigned_abs());
-    fence_delay(pod).is_some_and(|delay| silence.saturating_sub(delay) >= grace + STOP_TIMEOUT)
-}
+    /// Stops fencing a pod, because a volume keeps it on this node.
+    pub fn spare(&self, uid: &str) {
+        self.0.send_modify(|state| {
+            state
+                .pods
+                .entry(uid.to_owned())
+                .and_modify(|tracked| *tracked = Tracked { is_pinned: true, ..Tracked::default() });
+            state.revision += 1;
+        });
+    }
 
-/// Returns the time without a master after which the pod is terminated, or `None` if it keeps running.
-fn fence_delay(pod: &Pod) -> Option<Duration> {
-    tolerates_for(pod).filter(|_| !spec::is_static(pod)).map(|tolerated| tolerated.max(MIN_FENCE_DELAY))
-}
+    /// Forgets a pod that has stopped.
+    pub fn release(&self, uid: &str) {
+        self.0.send_if_modified(|state| {
+            let was_tracked = state.pods.remove(uid).is_some();
+            state.revision += u64::from(was_tracked);
+            was_tracked
+        });
+    }
 
-/// Returns how long the pod tolerates an unreachable node, or `None` if it does so indefinitely.
-fn tolerates_for(pod: &Pod) -> Option<Duration> {
-    let unreachable = Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..Default::default() };
-    let seconds = toleration_seconds(pod, &unreachable)?;
-    Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
+    /// Returns how long the pod may run without a further contact, or `None` if it keeps running. Before the first contact this counts from
+    /// the agent's start; the former agent's `xebec-fence` has the true deadline.
+    pub fn time_left(&self, pod: &Pod) -> Option<Duration> {
+        let state = self.0.borrow();
+        let tracked = state.pods.get(spec::uid(pod))?;
+        if tracked.has_expired {
+            return Some(Duration::ZERO);
+        }
+        tracked.fenced.as_ref().filter(|_| !state.is_off)?;
+        Some(stop_after(pod)?.saturating_sub(state.contact.unwrap_or(state.started).elapsed()))
+    }
+
+    /// Returns the current revision and its pods, unless that is the revision `known`.
+    pub fn pods_since(&self, known: Option<u64>) -> Option<(u64, Vec<Fenced>)> {
+        let state = self.0.borrow();
+        let pods = || state.pods.values().filter_map(|tracked| tracked.fenced.clone()).collect();
+        (known != Some(state.revision)).then(|| (state.revision, pods()))
+    }
+
+    /// Records that `xebec-fence` guards the pods of `revision`, and resolves once there is a newer one.
+    pub fn delivered(&self, revision: u64) -> impl Future<Output = ()> + use<> {
+        self.0.send_if_modified(|state| std::mem::replace(&mut state.delivered, revision) != revision);
+        let mut state = self.0.subscribe();
+        async move { drop(state.wait_for(|state| state.revision != revision).await) }
+    }
 }
 
 #[cfg(test)]
@@ -108,90 +161,73 @@ mod tests {
 
     use super::*;
 
-    fn pod(tolerations: &Value) -> Pod {
-        let pod = json!({"spec": {"containers": [], "tolerations": tolerations}});
-        serde_json::from_value(pod).expect("a pod")
+    fn pod(uid: &str, seconds: Option<i64>) -> Pod {
+        let spec = json!({"containers": [], "tolerations": [{"operator": "Exists", "tolerationSeconds": seconds}]});
+        serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).expect("a pod")
     }
 
-    fn check(tolerations: &Value, seconds: Option<u64>) {
-        let found = tolerates_for(&pod(tolerations));
-        assert_eq!(found, seconds.map(Duration::from_secs), "{tolerations}");
+    fn ago(seconds: u64) -> Instant {
+        Instant::now().checked_sub(Duration::from_secs(seconds)).expect("the machine has run for longer")
     }
 
-    #[test]
-    fn node_and_control_plane_agree_on_how_long_a_pod_tolerates_the_unreachable_taint() {
-        let usual = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
-        let forever = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
-        check(&json!([]), Some(0));
-        check(&json!([usual]), Some(300));
-        check(&json!([forever]), None);
-        check(&json!([forever, usual]), None);
-        check(&json!([{"operator": "Exists"}]), None);
-        check(&json!([{"key": UNREACHABLE}]), None);
-        check(&json!([{"key": UNREACHABLE, "value": "x"}]), Some(0));
-        check(&json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(0));
-        check(&json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]), Some(0));
+    /// Rounds up to ten seconds, since counting goes on while the test runs.
+    fn left(fence: &SelfFence, pod: &Pod) -> Option<u64> {
+        fence.track(pod);
+        fence.time_left(pod).map(|left| left.as_secs().div_ceil(10) * 10)
     }
 
     #[test]
-    fn unreachable_node_keeps_the_annotation_but_does_not_gain_it() {
-        let check = |annotations: Value, taint: &str| {
-            let spec = json!({"taints": [{"key": taint, "effect": "NoExecute"}]});
-            let node = json!({"metadata": {"annotations": annotations}, "spec": spec});
-            may_annotate(&serde_json::from_value(node).expect("a node"))
-        };
-        assert!(check(json!({}), "other"));
-        assert!(check(json!({ANNOTATION: "true"}), UNREACHABLE));
-        assert!(!check(json!({}), UNREACHABLE));
+    fn only_a_replaceable_pod_of_a_node_that_may_have_promised_is_stopped() {
+        let (fence, usual) = (SelfFence::default(), pod("a", Some(300)));
+        fence.renewed(ago(100));
+        assert_eq!(left(&fence, &usual), Some(200));
+        assert_eq!(left(&fence, &pod("b", Some(0))), Some(0));
+        assert_eq!(left(&fence, &pod("c", None)), None);
+        let from_file = json!({"metadata": {"uid": "d", "annotations": {"kubernetes.io/config.source": "file"}}});
+        assert_eq!(left(&fence, &serde_json::from_value(from_file).expect("a pod")), None);
+        fence.set_on(false);
+        assert_eq!(left(&fence, &usual), None);
+        fence.set_on(true);
+        fence.spare("a");
+        assert_eq!(left(&fence, &usual), None);
+        fence.release("b");
+        assert_eq!(fence.pods_since(None).map(|(_, pods)| pods), Some(Vec::new()));
     }
 
     #[test]
-    fn only_a_replaceable_pod_is_overdue_and_only_after_its_grace_period() {
-        let overdue_at = |pod: &Pod| (0..1000).find(|seconds| is_overdue(pod, Duration::from_secs(*seconds)));
-        assert_eq!(overdue_at(&pod(&json!([]))), Some(75));
-        assert_eq!(overdue_at(&pod(&json!([{"operator": "Exists", "tolerationSeconds": 300}]))), Some(335));
-        assert_eq!(overdue_at(&pod(&json!([{"operator": "Exists"}]))), None);
-        let from_file = json!({"metadata": {"annotations": {"kubernetes.io/config.source": "file"}}});
-        assert_eq!(overdue_at(&serde_json::from_value(from_file).expect("a pod")), None);
+    fn pod_that_has_been_overdue_stops_even_after_a_new_contact() {
+        let (fence, overdue, patient) = (SelfFence::default(), pod("a", Some(0)), pod("b", Some(300)));
+        fence.renewed(ago(100));
+        assert_eq!([&overdue, &patient].map(|pod| left(&fence, pod)), [Some(0), Some(200)]);
+        fence.renewed(Instant::now());
+        assert_eq!([&overdue, &patient].map(|pod| left(&fence, pod)), [Some(0), Some(300)]);
     }
 
     #[test]
-    fn rejected_lease_renewal_triggers_self_fencing_only_once_the_node_is_marked_unreachable() {
-        let check = |node: Value, expected: i64| {
-            let (contact, now) = (Contact::now(), Timestamp::UNIX_EPOCH);
-            contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));
-            contact.read_node(&serde_json::from_value(node).expect("a node"), Instant::now());
-            let end = contact.end_of(&pod(&json!([])), now).expect("an end");
-            assert_eq!((end.as_second() + 9) / 10 * 10, expected);
+    fn read_of_the_node_is_a_contact_only_until_the_node_is_marked_unreachable() {
+        let check = |node: Value, expected| {
+            let fence = SelfFence::default();
+            fence.renewed(ago(40));
+            fence.read_node(&serde_json::from_value(node).expect("a node"), Instant::now());
+            assert_eq!(left(&fence, &pod("a", Some(0))), Some(expected));
         };
         let ready = |status| json!({"conditions": [{"type": "Ready", "status": status}]});
         check(json!({"metadata": {}, "status": ready("True")}), 20);
         check(json!({"metadata": {}, "status": ready("Unknown")}), 0);
-        let taints = json!([{"key": UNREACHABLE, "effect": "NoExecute"}]);
+        let taints = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]);
         check(json!({"metadata": {}, "spec": {"taints": taints}}), 0);
     }
 
     #[test]
-    fn contact_with_a_master_postpones_the_time_at_which_a_self_fencing_node_stops_its_pods() {
-        let contact = Contact::now();
-        let silent = |seconds| {
-            let requested_at = Instant::now().checked_sub(Duration::from_secs(seconds));
-            contact.made(requested_at.expect("the machine has run for longer"));
-        };
-        let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let left = |pod: &Pod| {
-            let end = contact.end_of(pod, now).expect("an end");
-            end.duration_since(now).as_secs()
-        };
-        let five = json!([{"operator": "Exists", "tolerationSeconds": 300}]);
-        silent(100);
-        // Counting goes on while the test runs: a little less than the whole second.
-        assert_eq!(left(&pod(&five)), 199);
-        assert_eq!(left(&pod(&json!([]))), 0);
-        silent(0);
-        assert_eq!(left(&pod(&five)), 299);
-        assert_eq!(left(&pod(&json!([]))), 39, "never at once");
-        let forever = pod(&json!([{"operator": "Exists"}]));
-        assert_eq!(contact.end_of(&forever, now), None);
+    fn pod_acts_on_its_spec_only_once_its_limit_is_delivered() {
+        let fence = SelfFence::default();
+        let deliver = || drop(fence.delivered(fence.pods_since(None).expect("pods").0));
+        assert!(fence.track(&pod("daemon", None)));
+        assert!(!fence.track(&pod("a", Some(300))));
+        deliver();
+        assert!(fence.track(&pod("a", Some(300))));
+        assert!(!fence.track(&pod("a", Some(60))));
+        fence.set_on(false);
+        assert!(fence.track(&pod("a", Some(60))));
     }
 }

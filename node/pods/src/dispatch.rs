@@ -229,6 +229,9 @@ impl Pods {
             self.deps.allocations.add(&pod, &wakers.runtime);
             desired.termination = self.deps.terminations.read(&uid);
         }
+        if let Some(fence) = self.deps.self_fence.as_ref().filter(|_| !wakers.progress.borrow().stopped) {
+            fence.track(&pod);
+        }
         let span = span(&pod);
         let (sender, receiver) = watch::channel(desired);
         // Unboxed, the task would have room for it twice: as captured, and as awaited.

@@ -1,96 +1,148 @@
-//! The watchdog of self-fencing: a process that kills the pods that should have stopped by now, because the cluster replaces them whether
-//! they have stopped or not.
+//! The process `xebec-fence`, which kills the pods that should have stopped by now, and the kernel's watchdog behind it (ADR 0165).
 //!
-//! A pod's worker stops it gracefully, but may be waiting for the runtime, and the agent may be frozen or unable to start. The watchdog
-//! therefore outlives the agent, and must depend only on the pods' checkpoints and their cgroups. On its standard input, the agent keeps
-//! sending it the seconds since the last contact with a master, one number on each line.
+//! A pod's worker stops it gracefully, but may be waiting for the runtime, and the agent may be frozen or unable to start. `xebec-fence`
+//! therefore outlives the agent. This module is the agent's side: it sends one line of [`Orders`] at a time, and gets a line back, which is
+//! empty or says what is wrong.
 
-use std::io::{self, Write};
-use std::path::Path;
+mod process;
+mod softdog;
+
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::Pod;
-use node_core::self_fence::{Contact, MIN_FENCE_DELAY, is_overdue};
-use node_core::spec;
-use node_io::{same_file, subprocess};
-use node_resources::cgroups::{Cgroup, Cgroups, Driver};
-use node_resources::stats::group::Group;
+use nix::time::{ClockId, clock_gettime};
+use node_core::self_fence::{Fenced, SelfFence};
+use node_io::subprocess;
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::{sleep, timeout};
 
-use crate::pod::checkpoint;
+pub use process::run;
+pub use softdog::Unusable;
 
-/// The subcommand with which the agent starts its own binary, with `--agent-dir`. The binary must dispatch it to [`watch`].
+/// The subcommand with which the agent starts its own binary, with `--agent-dir`. The binary must dispatch it to [`run`].
 pub const COMMAND: &str = "fence-watchdog";
-/// The first word of the watchdog's command line.
+/// The first word of the process's command line.
 const NAME: &str = "xebec-fence";
-const PERIOD: Duration = Duration::from_secs(4);
+/// The interval of the agent's orders, and of the watchdog's feeding.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The interval at which something is tried again that must not take long.
+const RETRY: Duration = Duration::from_millis(100);
+/// How long the process may take to respond. It must be replaced before the watchdog's timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first response may take, before which the process reads the whole binary.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replaces the watchdog of the agent in `agent_dir`, and keeps it informed of `contact`. It goes on when this future is dropped.
-///
-/// # Errors
-///
-/// Fails if the watchdog cannot be started, or has ended.
-pub async fn start_and_feed(agent_dir: &Path, contact: &Contact) -> io::Result<()> {
-    let mut former = subprocess::find(NAME, agent_dir);
-    let mut command = subprocess::command(NAME, COMMAND, agent_dir)?;
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let mut input = child.stdin.take().expect("it is piped");
-    loop {
-        input.write_all(format!("{}\n", contact.silence().as_secs()).as_bytes()).await?;
-        // Not earlier, because this one may fail to start. Not later, because nobody feeds the former one.
-        subprocess::kill_all(std::mem::take(&mut former)).await;
-        if let Ok(status) = timeout(PERIOD, child.wait()).await {
-            return Err(io::Error::other(format!("{NAME} has ended with {}", status?)));
+/// Why the node cannot promise to fence itself.
+#[derive(Debug, thiserror::Error)]
+pub enum FenceError {
+    #[error(transparent)]
+    Softdog(#[from] Unusable),
+    #[error("cannot run {NAME}: {0}")]
+    Process(#[from] io::Error),
+    #[error("{NAME} does not respond")]
+    Hangs,
+    #[error("{NAME} {0}")]
+    Reported(String),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Orders {
+    device: PathBuf,
+    /// The node's last contact, on the [`monotonic`] clock. A delay on the way thus postpones no deadline.
+    contact: Duration,
+    /// All pods to fence, if they have changed.
+    pods: Option<Vec<Fenced>>,
+}
+
+fn monotonic() -> Duration {
+    clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has this clock").into()
+}
+
+/// A running `xebec-fence`. It goes on when this is dropped.
+pub struct Guard {
+    fence: SelfFence,
+    device: PathBuf,
+    child: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+    revision: Option<u64>,
+}
+
+impl Guard {
+    /// Replaces the `xebec-fence` of the agent in `agent_dir`, and returns once the new one guards the pods of `fence`.
+    pub async fn start(agent_dir: &Path, fence: &SelfFence) -> Result<Guard, FenceError> {
+        let device = softdog::load(agent_dir).await?;
+        fence.set_on(true);
+        let former = subprocess::find(NAME, agent_dir);
+        let mut command = subprocess::command(NAME, COMMAND, agent_dir)?;
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
+        let mut guard =
+            Guard { fence: fence.clone(), device, child, input, output: BufReader::new(output), revision: None };
+        // The former one still holds the device, so this one can only complain. But it has the deadlines from now on.
+        guard.exchange(START_TIMEOUT).await?;
+        subprocess::kill_all(former).await;
+        let begun = Instant::now();
+        while let Some(problem) = guard.exchange(RESPONSE_TIMEOUT).await? {
+            if begun.elapsed() > RESPONSE_TIMEOUT {
+                return Err(FenceError::Reported(problem));
+            }
+            sleep(RETRY).await;
         }
+        Ok(guard)
     }
-}
 
-/// Ends the watchdog of the agent in `agent_dir`, if it has one.
-pub async fn stop(agent_dir: &Path) {
-    subprocess::kill(NAME, agent_dir).await;
-}
-
-/// Runs the watchdog. It returns only if its agent has ended and the binary has been replaced, because an agent of Xebec 0.5 would neither
-/// feed nor stop it.
-///
-/// # Errors
-///
-/// Fails if the binary's path or standard input cannot be read.
-pub async fn watch(agent_dir: &Path) -> io::Result<()> {
-    let binary = std::env::current_exe()?;
-    let mut lines = BufReader::new(tokio::io::stdin()).lines();
-    let (mut reported, mut reported_at) = (Duration::ZERO, Instant::now());
-    loop {
-        if let Ok(line) = timeout(PERIOD, lines.next_line()).await {
-            match line?.and_then(|line| line.parse().ok()) {
-                Some(seconds) => (reported, reported_at) = (Duration::from_secs(seconds), Instant::now()),
-                None if same_file(&binary, Path::new("/proc/self/exe")) => sleep(PERIOD).await,
-                None => return Ok(()),
+    /// Keeps the process informed until it fails.
+    pub async fn keep_informed(mut self) -> FenceError {
+        loop {
+            let changed = self.fence.delivered(self.revision.unwrap_or_default());
+            tokio::select! {
+                _ = timeout(PERIOD, changed) => {}
+                _ = self.child.wait() => {}
+            }
+            match self.exchange(RESPONSE_TIMEOUT).await {
+                Ok(None) => {}
+                Ok(Some(problem)) => return FenceError::Reported(problem),
+                Err(error) => return error,
             }
         }
-        let silence = reported + reported_at.elapsed();
-        if silence >= MIN_FENCE_DELAY {
-            checkpoints(agent_dir).iter().filter(|pod| is_overdue(pod, silence)).for_each(kill);
+    }
+
+    /// Sends the current orders, and returns the problem that the process reports.
+    async fn exchange(&mut self, limit: Duration) -> Result<Option<String>, FenceError> {
+        let contact = self.fence.contact().await;
+        // In this order, a pause between the two readings makes the contact older.
+        let contact = monotonic().saturating_sub(contact.elapsed());
+        let (revision, pods) = self.fence.pods_since(self.revision).unzip();
+        self.revision = revision.or(self.revision);
+        let orders = Orders { device: self.device.clone(), contact, pods };
+        let line = serde_json::to_string(&orders).map_err(io::Error::from)? + "\n";
+        let mut response = String::new();
+        let call = async {
+            self.input.write_all(line.as_bytes()).await?;
+            self.output.read_line(&mut response).await
+        };
+        match timeout(limit, call).await {
+            Ok(Ok(1..)) => Ok(Some(response.trim().to_owned()).filter(|problem| !problem.is_empty())),
+            Ok(_) => Err(FenceError::Reported("has ended".into())),
+            // The agent itself may have been paused, so the process is killed only once it has a successor.
+            Err(_) => Err(FenceError::Hangs),
         }
     }
 }
 
-fn checkpoints(agent_dir: &Path) -> Vec<Pod> {
-    let directories = std::fs::read_dir(agent_dir.join("kubelet/pods")).into_iter().flatten().flatten();
-    directories.filter_map(|directory| checkpoint::read(&directory.path())).collect()
-}
-
-fn kill(pod: &Pod) {
-    // A pod's cgroup is found under either driver.
-    let cgroups = Cgroups::detect(Driver::Cgroupfs);
-    let group = Group::new(&cgroups, cgroups.path(&Cgroup::of(pod)));
-    let was_running = group.threads().is_some_and(|(threads, _)| threads > 0);
-    group.kill();
-    if was_running {
-        let pod = spec::format_pod(pod);
-        let _ =
-            writeln!(io::stderr(), "{NAME}: killed the pod {pod}, because its node has not reached a master in time");
+/// Ends the `xebec-fence` of the agent in `agent_dir`, if it has one, and stops the kernel's watchdog.
+pub async fn stop(agent_dir: &Path) {
+    let found = subprocess::find(NAME, agent_dir);
+    for process in &found {
+        process.signal(Signal::USR1);
+        let _ = timeout(RESPONSE_TIMEOUT, process.ended()).await;
     }
+    subprocess::kill_all(found).await;
+    softdog::stop(agent_dir);
 }

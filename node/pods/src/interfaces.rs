@@ -10,12 +10,12 @@ use dyn_async::dyn_async;
 use features::Features;
 use futures::stream::BoxStream;
 use k8s_cri::v1 as cri;
-use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::watcher;
 use node_core::events::Recorder;
 use node_core::requirements::PodResources;
-use node_core::self_fence::Contact;
+use node_core::self_fence::SelfFence;
 use node_core::termination::Records;
 use node_resources::allocation::Allocations;
 use node_resources::cgroups::CgroupError;
@@ -43,9 +43,8 @@ pub struct Dependencies {
     pub allocations: Arc<Allocations>,
     pub terminations: Records,
     pub facts: NodeFacts,
-    /// The node's last contact with the masters, or `None` if self-fencing is not configured. With self-fencing, a node that cannot reach
-    /// any master terminates its pods before the cluster starts replacements for them.
-    pub self_fence: Option<Contact>,
+    /// `None` without `--self-fence`.
+    pub self_fence: Option<SelfFence>,
 }
 
 /// The properties of the node that appear in a pod's status.
@@ -126,6 +125,7 @@ pub trait Api: Send + Sync {
     /// The pods that are bound to this node. The stream retries by itself, and never ends.
     fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>>;
     async fn get_node(&self) -> kube::Result<Node>;
+    async fn get_persistent_volume(&self, name: &str) -> kube::Result<PersistentVolume>;
     /// Applies a strategic merge patch to the pod's status, and returns the resulting status. Returns `None` if the pod with this UID no
     /// longer exists.
     async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>>;

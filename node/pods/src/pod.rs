@@ -13,6 +13,7 @@ mod desired;
 mod devices;
 mod effects;
 pub mod ephemeral;
+mod fencing;
 mod hooks;
 mod init;
 mod intents;

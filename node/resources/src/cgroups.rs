@@ -12,6 +12,7 @@ mod limit;
 mod name;
 mod orphans;
 mod private_socket;
+mod processes;
 pub mod reserved;
 mod settings;
 mod systemd;
@@ -35,6 +36,7 @@ use tokio::sync::{Mutex, Notify};
 pub use driver::Driver;
 use limit::Limit;
 pub use name::Cgroup;
+pub(crate) use processes::kill_below;
 use settings::Settings;
 use tree::Tree;
 

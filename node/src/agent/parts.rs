@@ -129,7 +129,7 @@ impl Parts {
             allocations: self.allocations.clone(),
             terminations: Records::new(&config.data_dir),
             facts: self.facts.clone(),
-            self_fence: agent.contact.clone(),
+            self_fence: agent.fence.clone(),
         });
         let state = (deps.sandboxes.clone(), config.health.clone());
         agent.tasks.keep_running("sandboxes-task", state, |(sandboxes, health)| sandboxes.report(health));

@@ -2,7 +2,7 @@
 //! wait for the node's registration.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use node_core::error::AgentError;
 use node_core::pod_set::PodSet;
@@ -19,6 +19,7 @@ use node_volumes::{CapacityDependencies, Volumes};
 use super::Agent;
 use super::parts::Parts;
 use crate::offline::Offline;
+use crate::unknown_pods;
 
 /// The retry delay after the directories of volumes could not be opened.
 const RETRY: Duration = Duration::from_secs(2);
@@ -55,6 +56,8 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     tasks.keep_running("pods-api-socket", state, move |(directory, pods)| {
         pods_api::serve(directory, pods, encode, features)
     });
+    startup.pending("looking for pods that the container runtime does not know");
+    unknown_pods::wait_for_none(&parts.cgroups, &agent.runtime.cri, &config.health).await;
     static_pods::start(tasks, config, &agent.client, &pods, saved).await;
     let offline = Offline {
         config: config.clone(),
@@ -68,9 +71,16 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     offline.start(tasks);
     startup.pending("waiting for the node to be registered");
     agent.registrar.registered().await;
-    start_registered(agent, &parts, pods);
+    if let Some(fence) = &agent.fence {
+        // Without a contact, each pod would be fenced at once.
+        startup.pending("waiting for the first renewal of the node's Lease");
+        fence.contact().await;
+    }
+    start_registered(agent, &parts, pods.clone());
     startup.pass();
     tracing::info!(node = config.node_name, port = config.kubelet_port, "the node agent is running");
+    pods.synced().await;
+    agent.knows_pods.send_replace(true);
 }
 
 /// Starts the management of devices, garbage collection, eviction and the enforcement of limits.
@@ -116,10 +126,6 @@ fn start_resources(agent: &Agent, parts: &Parts, pods: Arc<dyn PodSet>) {
 /// Starts the tasks that need the node to be registered.
 fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
     let tasks = &agent.tasks;
-    if let Some(contact) = &agent.contact {
-        // The first renewal may come after the first list of pods.
-        contact.made(Instant::now());
-    }
     let deps =
         Arc::new(tunnel::Dependencies { config: agent.config.clone(), tunnel_targets: parts.tunnel_targets.clone() });
     let tunnels = (deps, agent.servers.clone());

@@ -16,7 +16,7 @@ use kube::api::{Api, PostParams};
 use node_core::api;
 use node_core::api::{Failover, Servers};
 use node_core::config::fixed::LEASE_DURATION_SECONDS;
-use node_core::self_fence::Contact;
+use node_core::self_fence::SelfFence;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -43,7 +43,7 @@ pub(crate) struct LeaseHolder {
     pub(crate) name: String,
     pub(crate) registration: watch::Receiver<Registration>,
     /// The handle through which each successful Lease renewal is reported to self-fencing, as proof that the node still reaches a master.
-    pub(crate) contact: Option<Contact>,
+    pub(crate) fence: Option<SelfFence>,
     pub(crate) check: Check,
 }
 
@@ -70,8 +70,8 @@ impl LeaseHolder {
                     (cached_lease, failing_since) = (lease, None);
                     search = None;
                     self.check.pass();
-                    if let Some((contact, at)) = self.contact.as_ref().zip(renewed) {
-                        contact.made(at);
+                    if let Some((fence, at)) = self.fence.as_ref().zip(renewed) {
+                        fence.renewed(at);
                     }
                     PERIOD.saturating_sub(sent_at.elapsed())
                 }
@@ -146,10 +146,10 @@ impl LeaseHolder {
     /// Postpones self-fencing while Lease renewals are rejected, by reading the Node as evidence of contact with a master. This is safe
     /// because masters that cannot write the Lease cannot move the node's pods to other nodes either.
     async fn postpone_fencing(&self) {
-        let Some(contact) = &self.contact else { return };
+        let Some(fence) = &self.fence else { return };
         let (nodes, sent_at) = (Api::<Node>::all(self.client.clone()), Instant::now());
         if let Ok(Ok(node)) = timeout(SLOW_CALL_THRESHOLD, nodes.get(&self.name)).await {
-            contact.read_node(&node, sent_at);
+            fence.read_node(&node, sent_at);
         }
     }
 }

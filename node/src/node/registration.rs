@@ -15,10 +15,10 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
+use node_core::api;
 use node_core::config::AgentConfig;
 use node_core::error::{AgentError, NameTaken};
 use node_core::tasks::Tasks;
-use node_core::{api, self_fence};
 use node_io::retrying_object_watch;
 use node_network::LocalNode;
 use parking_lot::Mutex;
@@ -138,6 +138,8 @@ pub(crate) struct Registrar {
     /// The Node as it was last seen. Until it has been seen, this has only its name.
     pub(crate) seen: watch::Sender<Arc<Node>>,
     pub(crate) own: watch::Sender<LocalNode>,
+    /// Whether an `xebec-fence` guards the node's pods.
+    pub(crate) can_promise: watch::Sender<bool>,
 }
 
 impl Registrar {
@@ -156,6 +158,7 @@ impl Registrar {
             state: watch::Sender::new(Registration::Pending),
             seen: watch::Sender::new(Arc::new(unseen)),
             own: watch::Sender::new(LocalNode::load(&config.data_dir)),
+            can_promise: watch::Sender::new(false),
             config,
         }
     }
@@ -179,6 +182,7 @@ impl Registrar {
         let changes = futures::stream::select(changes.map(drop), settings::watch(&self.client).map(drop));
         let mut changes = pin!(changes.ready_chunks(64));
         let mut first_uid = self.seen.borrow().uid();
+        let mut can_promise = self.can_promise.subscribe();
         loop {
             let is_pending = first_uid.is_none();
             let pause = match self.reconcile().await {
@@ -197,7 +201,10 @@ impl Registrar {
                 tracing::info!("the Node has a new uid: restarting the agent");
                 return tasks.end(Ok(())).await;
             }
-            let _ = tokio::time::timeout(pause, changes.next()).await;
+            tokio::select! {
+                _ = tokio::time::timeout(pause, changes.next()) => {}
+                _ = can_promise.changed() => {}
+            }
         }
     }
 
@@ -360,7 +367,7 @@ impl Registrar {
         let config = &self.config;
         let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();
         let is_external = config.kubelet.external_cloud_provider;
-        let fences = config.self_fence && existing.is_none_or(self_fence::may_annotate);
+        let fences = *self.can_promise.borrow() && existing.is_none_or(self_fence::may_promise);
         // A master issues its node's certificates itself.
         let certificate = if self.is_master { None } else { CertificateSummary::annotation(&config.data_dir) };
         BTreeMap::from([

@@ -5,6 +5,7 @@
 //! cluster stop. One rename commits all three changes.
 
 mod others;
+mod promises;
 pub(super) mod record;
 pub(super) mod restore;
 mod succession;
@@ -170,6 +171,7 @@ fn found(
         }
     };
     let revision = next_revision(member.revision().max(seen), Timestamp::now());
+    puts.extend(promises::withdrawn(&member)?);
     puts.push((Bytes::from_static(record::KEY), record.to_json().into()));
     member.bootstrap(NewCluster { cluster_id, name: own.name, peer_urls: own.peer_urls, revision, puts })?;
     tracing::info!(

@@ -7,7 +7,7 @@ use crate::{agent, selector, template};
 use health::Health;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, ServiceAccount};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
@@ -159,7 +159,7 @@ async fn all_nodes_of_a_lost_zone_are_tainted_for_eviction() {
 
 async fn running_pod(cluster: &Cluster, tolerations: serde_json::Value) {
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
-    let account = cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true);
+    let account = cluster.eventually::<ServiceAccount>("default", "default", |_| true);
     account.await;
     let spec = json!({"containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
     cluster.create_in::<Pod>("default", json!({"metadata": {"name": "p"}, "spec": spec})).await;
@@ -231,5 +231,37 @@ async fn pod_of_a_self_fencing_node_stays_longer_if_the_lease_is_renewed_after_t
     assert_eq!(cluster.list::<Pod>("default").await.len(), 1, "the node only begins to stop the pod now");
     skip(Duration::from_secs(60)).await;
     cluster.eventually_gone::<Pod>("default", "p").await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn pod_of_a_self_fencing_node_is_replaced_only_if_its_volumes_are_known_to_admit_other_nodes() {
+    let cluster = Cluster::start().await;
+    running_pod(&cluster, json!([])).await;
+    let hostname = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [agent::NODE]});
+    let pinned = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [hostname]}]}});
+    for (name, affinity) in [("shared", Some(json!(null))), ("local", Some(pinned)), ("unknown", None)] {
+        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+        if let Some(affinity) = affinity {
+            let spec =
+                json!({"accessModes": modes, "capacity": size, "hostPath": {"path": "/a"}, "nodeAffinity": affinity});
+            cluster.create::<PersistentVolume>(json!({"metadata": {"name": name}, "spec": spec})).await;
+        }
+        let spec =
+            json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name, "storageClassName": ""});
+        cluster.create_in::<PersistentVolumeClaim>("default", json!({"metadata": {"name": name}, "spec": spec})).await;
+        let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+        let spec = json!({"containers": [{"name": "c", "image": "i"}], "nodeName": agent::NODE, "volumes": volumes});
+        cluster.create_in::<Pod>("default", json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+    cluster.nodes.add("node-2").await;
+    cluster.merge::<Node>("", agent::NODE, json!({"metadata": {"annotations": {"xebec.io/self-fence": "true"}}})).await;
+    skip(Duration::from_secs(11)).await;
+
+    cluster.nodes.power_off(agent::NODE);
+    skip(Duration::from_secs(500)).await;
+    cluster.eventually_gone::<Pod>("default", "shared").await;
+    skip(Duration::from_secs(60)).await;
+    assert_eq!(crate::fixture::names(&cluster.list::<Pod>("default").await), ["local", "unknown"]);
     cluster.stop().await;
 }

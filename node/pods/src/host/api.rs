@@ -3,7 +3,7 @@
 use dyn_async::dyn_async;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodStatus};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::runtime::watcher;
 use node_core::{api, spec};
@@ -30,6 +30,10 @@ impl Api for ApiClient {
 
     async fn get_node(&self) -> kube::Result<Node> {
         kube::Api::all(self.client.clone()).get(&self.node_name).await
+    }
+
+    async fn get_persistent_volume(&self, name: &str) -> kube::Result<PersistentVolume> {
+        kube::Api::all(self.client.clone()).get(name).await
     }
 
     async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>> {

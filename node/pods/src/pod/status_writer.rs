@@ -317,7 +317,7 @@ fn replaced_addresses(before: Option<&Value>, now: &Value) -> Vec<Value> {
 mod tests {
     use dyn_async::dyn_async;
     use futures::stream::BoxStream;
-    use k8s_openapi::api::core::v1::Node;
+    use k8s_openapi::api::core::v1::{Node, PersistentVolume};
     use kube::runtime::watcher;
     use tokio::time::{Instant, sleep};
 
@@ -334,6 +334,10 @@ mod tests {
         }
 
         async fn get_node(&self) -> kube::Result<Node> {
+            std::future::pending().await
+        }
+
+        async fn get_persistent_volume(&self, _: &str) -> kube::Result<PersistentVolume> {
             std::future::pending().await
         }
 

@@ -15,10 +15,11 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff;
 use node_core::termination::Termination;
 use node_core::waiting::Waiting;
-use node_core::{metrics, self_fence, spec};
+use node_core::{metrics, spec};
 use node_runtime::images::pull::PullBackoff;
 use node_volumes::Mounted;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::actions::Action;
 use super::decide::decide;
@@ -38,6 +39,8 @@ use crate::probes::Probes;
 const RUNTIME_RETRY: SignedDuration = SignedDuration::from_secs(2);
 /// The retry delay while the runtime is still loading its containers.
 const LOADING_RETRY: SignedDuration = SignedDuration::from_millis(500);
+/// The retry delay while `xebec-fence` does not know the pod's spec.
+const FENCE_RETRY: SignedDuration = SignedDuration::from_millis(100);
 const SANDBOX_RETRY: Retry = Retry::new(500, 10);
 const KILL_RETRY: Retry = Retry::new(2000, 10);
 /// The backoff for a failed cleanup of a pod. It is shorter than the kubelet's two minutes, because a StatefulSet's next pod waits for the
@@ -89,6 +92,7 @@ pub struct Worker {
     pub(super) clean_up_retry: Retry,
     /// The time at which a resize may be retried after the pod's resources could not be set.
     pub(super) resize_at: Option<Timestamp>,
+    pub(super) pinned_volume_search: Option<AbortOnDropHandle<()>>,
     /// The crash loop backoffs that have already been reported, by container.
     reported_backoffs: BTreeMap<String, Timestamp>,
 }
@@ -118,6 +122,7 @@ impl Worker {
             kill_retry: KILL_RETRY,
             clean_up_retry: CLEAN_UP_RETRY,
             resize_at: None,
+            pinned_volume_search: None,
             reported_backoffs: BTreeMap::new(),
             last_pod: pod,
             deps,
@@ -137,7 +142,11 @@ impl Worker {
     pub(crate) async fn run(&mut self) {
         loop {
             // Boxed: a pod at rest does not keep the memory of a round.
-            let sleep = match Box::pin(self.round()).await {
+            let next = Box::pin(self.round()).await;
+            if let Some(fence) = self.deps.self_fence.as_ref().filter(|_| self.wakers.progress.borrow().stopped) {
+                fence.release(spec::uid(&self.last_pod));
+            }
+            let sleep = match next {
                 Next::Done => return,
                 Next::Again => Some(Duration::ZERO),
                 Next::Wait(until) => until.map(|time| self.deps.clock.until(time)),
@@ -333,12 +342,11 @@ impl Worker {
             return Next::Wait(Some(now + RUNTIME_RETRY));
         }
         let (requested, pod) = (pod, &self.allocate(pod).await);
+        let is_guarded = self.deps.self_fence.as_ref().is_none_or(|fence| fence.track(pod));
         let end = self.end_of(pod, now);
-        if let Some((at, reason, message)) = end
-            && at <= now
-        {
-            self.deps.recorder.normal(pod, None, reason, message);
-            self.fail(&Termination::new(reason, message));
+        if let Some((_, reason, termination)) = end.as_ref().filter(|(at, ..)| *at <= now) {
+            self.deps.recorder.normal(pod, None, reason, termination.message.clone());
+            self.fail(termination);
             return self.finish(pod).await;
         }
         if !is_complete {
@@ -348,6 +356,9 @@ impl Worker {
         self.deps.network.publish(pod, self.observed.ready_sandbox());
         if !self.is_confirmed {
             return Next::Wait(end.map(|(at, ..)| at));
+        }
+        if !is_guarded {
+            return Next::Wait(Some(now + FENCE_RETRY));
         }
         self.deps.volumes.watch_objects(pod, &self.wakers.objects);
         self.sync_probes(pod);
@@ -362,6 +373,7 @@ impl Worker {
         }
         self.save(requested);
         self.sync_volumes(pod);
+        self.look_for_pinned_volume(pod);
         // The first status has the start time, from which the deadline counts.
         let end = self.end_of(pod, now);
         self.act(pod, steps, now, [wake_at, end.map(|(at, ..)| at)]).await
@@ -414,18 +426,11 @@ impl Worker {
         self.volumes.as_ref()?.mounted()
     }
 
-    /// Returns the earliest time at which the agent itself must terminate the pod, with the reason and message.
-    fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<(Timestamp, &'static str, &'static str)> {
-        let deadline = deadline(pod, &self.last_status).map(|at| {
-            let message = "Pod was active on the node longer than the specified deadline";
-            (at, "DeadlineExceeded", message)
-        });
-        let fence = self.deps.self_fence.as_ref();
-        let fence = fence.and_then(|contact| contact.end_of(pod, now)).map(|at| {
-            let message = "Pod was ended by its node, which could not reach the control plane";
-            (at, self_fence::REASON, message)
-        });
-        deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
+    /// Returns the earliest time at which the agent itself must terminate the pod, with the reason of its Event.
+    fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<(Timestamp, &'static str, Termination)> {
+        let (reason, message) = ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
+        let deadline = deadline(pod, &self.last_status).map(|at| (at, reason, Termination::new(reason, message)));
+        deadline.into_iter().chain(self.fenced_at(pod, now)).min_by_key(|(at, ..)| *at)
     }
 
     /// Performs the actions in `steps`. The result says when the worker should run next, which is no later than any time in `wake_at`.

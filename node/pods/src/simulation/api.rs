@@ -4,7 +4,7 @@ use dyn_async::dyn_async;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_openapi::DeepMerge;
-use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, PodStatus};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodCondition, PodStatus};
 use kube::runtime::watcher::Event;
 use node_core::spec;
 use serde_json::Value;
@@ -88,6 +88,10 @@ impl Api for World {
 
     async fn get_node(&self) -> kube::Result<Node> {
         self.request(|_| Node::default()).await
+    }
+
+    async fn get_persistent_volume(&self, _: &str) -> kube::Result<PersistentVolume> {
+        self.request(|_| PersistentVolume::default()).await
     }
 
     async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>> {

@@ -3,10 +3,9 @@
 //! Upstream: `cleanupOrphanedPodCgroups` in `pkg/kubelet/kubelet_pods.go`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use super::tree::subdirectories;
-use super::{Cgroup, Cgroups, Driver, name};
+use super::Cgroups;
+use super::processes::processes_below;
 
 impl Cgroups {
     /// Removes the cgroups of unknown pods, but only once two calls in a row have found them empty. `suspects` holds the pod UIDs that the
@@ -17,18 +16,12 @@ impl Cgroups {
         suspects: &BTreeSet<String>,
     ) -> BTreeSet<String> {
         let (mut empty, mut in_use) = (BTreeSet::new(), BTreeSet::new());
-        let hierarchies =
-            if self.tree.unified { vec![self.tree.root.clone()] } else { subdirectories(&self.tree.root).collect() };
-        let parents = name::CLASSES.map(|class| Driver::ALL.map(|driver| Cgroup::Class(class).path(driver)));
-        for parent in parents.as_flattened() {
-            let below = hierarchies.iter().flat_map(|root| subdirectories(&root.join(&parent[1..])));
-            for directory in below {
-                match pod_uid(&directory).filter(|uid| !is_known(uid)) {
-                    Some(uid) if has_processes(&directory) => in_use.insert(uid),
-                    Some(uid) => empty.insert(uid),
-                    None => false,
-                };
-            }
+        for (uid, directory) in self.pod_directories().into_iter().filter(|(uid, _)| !is_known(uid)) {
+            if processes_below(&directory).is_empty() {
+                empty.insert(uid)
+            } else {
+                in_use.insert(uid)
+            };
         }
         let empty = &empty - &in_use;
         for uid in empty.intersection(suspects) {
@@ -39,22 +32,9 @@ impl Cgroups {
     }
 }
 
-fn pod_uid(directory: &Path) -> Option<String> {
-    let name = directory.file_name()?.to_str()?;
-    match name.strip_suffix(".slice") {
-        Some(slice) => Some(slice.rsplit_once("-pod")?.1.replace('_', "-")),
-        None => name.strip_prefix("pod").map(str::to_owned),
-    }
-}
-
-fn has_processes(directory: &Path) -> bool {
-    std::fs::read(directory.join("cgroup.procs")).is_ok_and(|list| !list.is_empty())
-        || subdirectories(directory).any(|below| has_processes(&below))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::Tree;
+    use super::super::{Driver, Tree};
     use super::*;
 
     #[tokio::test]
@@ -77,7 +57,5 @@ mod tests {
             suspects = cgroups.remove_orphans(|uid| uid == "known", &suspects).await;
             assert_eq!(paths.each_ref().map(|path| path.exists()), expected);
         }
-        let slice = Path::new("kubepods-burstable-poda_b.slice");
-        assert_eq!(pod_uid(slice).as_deref(), Some("a-b"));
     }
 }

@@ -2,14 +2,10 @@
 //!
 //! A missing file means an unknown value: kernels differ in what they were built with.
 
-use std::fs::OpenOptions;
-use std::io::Write;
 use std::path::PathBuf;
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use super::pressure::Pressure;
-use crate::cgroups::Cgroups;
+use crate::cgroups::{Cgroups, kill_below};
 
 /// The smallest value of a cgroup limit that is treated as unlimited. cgroup v1 shows an unlimited limit as its largest number, rounded to
 /// pages.
@@ -222,28 +218,13 @@ impl Group {
 
     /// Sends SIGKILL to all processes in this cgroup and in the cgroups below it.
     pub fn kill(&self) {
-        let file = OpenOptions::new().write(true).open(self.memory.join("cgroup.kill"));
-        if file.and_then(|mut file| file.write_all(b"1")).is_err() {
-            kill_below(&self.memory);
-        }
+        kill_below(&self.memory);
     }
 
     /// Returns the ids of the processes in this cgroup, without those in its child cgroups.
     pub fn processes(&self) -> Vec<u32> {
         let text = text(&self.memory.join("cgroup.procs")).unwrap_or_default();
         text.lines().filter_map(|line| line.parse().ok()).collect()
-    }
-}
-
-fn kill_below(directory: &std::path::Path) {
-    let processes = text(&directory.join("cgroup.procs")).unwrap_or_default();
-    // Processes outside the agent's PID namespace are shown as 0, which `from_raw` refuses.
-    for process in processes.lines().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
-        let _ = kill_process(process, Signal::KILL);
-    }
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    for child in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-        kill_below(&child.path());
     }
 }
 

@@ -178,6 +178,12 @@ static NOTES: &[Note] = &[
         text: "`forward tls://` takes effect, so check that every node reaches (by default on port 853) and trusts the resolvers of",
         affects: Affects::Found(|client| Box::pin(dns::forwards_over_tls(client))),
     },
+    Note {
+        since: V0_7,
+        stops: false,
+        text: "a node with --self-fence needs the kernel's softdog, and resets if its pods cannot be stopped; check",
+        affects: Affects::Machines("self-fence"),
+    },
 ];
 
 /// One object, or one fact about a machine, that a note affects.

@@ -136,6 +136,20 @@ docker-certificates)
     echo list:
     for folder in /etc/containerd/certs.d/*/; do [ ! -d "$folder" ] || [ -e "${folder}hosts.toml" ] || echo "$folder"; done
     ;;
+self-fence)
+    echo list:
+    if grep -qsaz '^xebec-fence$' /proc/[0-9]*/cmdline; then
+        if systemd-detect-virt --quiet --container; then
+            echo "it runs in a container, so its StatefulSet pods will wait if it is lost"
+        elif grep -qsx 'Software Watchdog' /sys/class/watchdog/*/identity; then
+            echo "softdog is already loaded, so unload it unless Xebec has loaded it"
+        elif PATH=$PATH:/usr/sbin:/sbin modprobe --dry-run --quiet softdog 2>/dev/null; then
+            echo "it has softdog, which must not be used by anything else"
+        else
+            echo "it lacks softdog, so its StatefulSet pods will wait if it is lost"
+        fi
+    fi
+    ;;
 missing-token)
     echo list:
     server=$(find_server)

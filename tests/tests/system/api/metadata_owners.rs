@@ -251,7 +251,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/devices", NoMark),
     ("xebec.io/node-key", WithObject),
     ("xebec.io/node-key-signature", WithObject),
-    ("xebec.io/self-fence", By("node/core/src/self_fence.rs")),
+    ("xebec.io/self-fence", By("lib/self-fence/src/promise.rs")),
     ("xebec.io/servicelb", NoMark),
     ("xebec.io/simulated", User),
     ("xebec.io/simulated-phase", User),

@@ -1,4 +1,6 @@
 //! Tests that a cut-off node with `--self-fence` stops its replaceable pods before their replacements run. Needs root and FUSE.
+//!
+//! The sandbox has a file in place of the kernel's watchdog, which shows what the device would have received.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,11 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Cluster, HungMount, Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
+use tests::{Cluster, HungMount, Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
 /// The timeout of each wait in this test. A node counts as lost after 50 s without a heartbeat, and the control plane treats the pods of a
 /// self-fencing node as stopped 40 s after that.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(200);
+const STAND_IN: &str = "XEBEC_WATCHDOG_STAND_IN";
 
 /// Returns a workload whose pods keep appending their node's name to a file that all nodes share, until they stop.
 fn workload(kind: &str, name: &str, beats: &Path) -> Value {
@@ -143,20 +146,140 @@ fn stopped_agent_does_not_count_as_fencing(kubectl: &Kubectl, other: &mut Machin
     })
 }
 
-#[test]
-fn pods_of_a_self_fencing_node_stop_although_its_process_stays_down() -> Result<()> {
-    let beats = tempfile::tempdir()?;
-    let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost"])?;
-    let kubectl = master.kubectl()?;
-    kubectl.run_with("apply -f -", &workload("StatefulSet", "db", beats.path()).to_string())?;
-    eventually("the pod runs", WAIT_TIMEOUT, || {
-        ensure!(beat(beats.path(), "db", "lost")? > 0);
-        Ok(())
-    })?;
+/// Returns the bytes that the watchdog of the only node has received: a dot for each feeding, and a `V` for each clean close.
+fn watchdog() -> Result<String> {
+    let directory = std::env::var_os(STAND_IN).context("the sandbox has a stand-in")?;
+    Ok(std::fs::read_to_string(std::fs::read_dir(directory)?.next().context("no watchdog")??.path())?)
+}
 
-    master.kill()?;
-    eventually("the pod has stopped", WAIT_TIMEOUT, || {
-        ensure!(beats.path().join("db").metadata()?.modified()?.elapsed()? > Duration::from_secs(5));
+fn wait_for_feeding() -> Result<()> {
+    let before = watchdog()?.len();
+    eventually("the watchdog is fed", WAIT_TIMEOUT, || contains(&watchdog()?[before..], ".."))
+}
+
+/// Returns the id of the only `xebec-fence`.
+fn fence_process() -> Result<u32> {
+    Ok(run(Command::new("pgrep").args(["-f", "^xebec-fence "]), "")?.ok()?.trim().parse()?)
+}
+
+fn has_promise(kubectl: &Kubectl) -> Result<bool> {
+    Ok(kubectl.run("get nodes -o jsonpath={.items[*].metadata.annotations}")?.contains("xebec.io/self-fence"))
+}
+
+fn start_database(kubectl: &Kubectl, beats: &Path) -> Result<()> {
+    kubectl.run_with("apply -f -", &workload("StatefulSet", "db", beats).to_string())?;
+    eventually("the pod runs on a node that has promised", WAIT_TIMEOUT, || {
+        ensure!(beat(beats, "db", "lost")? > 0 && has_promise(kubectl)?);
         Ok(())
     })
+}
+
+fn wait_until_stopped(beats: &Path, name: &str) -> Result<()> {
+    eventually("the pod has stopped", WAIT_TIMEOUT, || {
+        ensure!(beats.join(name).metadata()?.modified()?.elapsed()? > Duration::from_secs(5));
+        Ok(())
+    })
+}
+
+#[test]
+fn pods_of_a_self_fencing_node_stop_although_its_process_stays_down_and_its_disk_is_gone() -> Result<()> {
+    let beats = tempfile::tempdir()?;
+    let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost"])?;
+    start_database(&master.kubectl()?, beats.path())?;
+
+    master.kill()?;
+    run(Command::new("mount").args(["-t", "tmpfs", "empty"]).arg(master.data_dir()), "")?.ok()?;
+    wait_for_feeding()?;
+    wait_until_stopped(beats.path(), "db")?;
+    run(Command::new("umount").arg(master.data_dir()), "")?.ok()?;
+    ensure!(watchdog()?.ends_with(".V") && fence_process().is_err(), "it ends cleanly once the pods are gone");
+    Ok(())
+}
+
+#[test]
+fn failed_fence_is_replaced_and_neither_a_stop_nor_a_restore_leaves_a_promise() -> Result<()> {
+    let beats = tempfile::tempdir()?;
+    let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost", "--store-client-port=2379"])?;
+    start_database(&master.kubectl()?, beats.path())?;
+    for signal in ["-KILL", "-STOP", "-TERM", "-HUP"] {
+        let failed = fence_process()?;
+        run(Command::new("kill").arg(signal).arg(failed.to_string()), "")?.ok()?;
+        eventually("it is replaced", WAIT_TIMEOUT, || {
+            ensure!(fence_process()? != failed);
+            Ok(())
+        })?;
+        wait_for_feeding()?;
+    }
+
+    let snapshot = beats.path().join("snapshot");
+    let on_data = |master: &Cluster, command: [&str; 2]| {
+        run(Command::new(binary()?).args(command).arg(&snapshot).arg("--data-dir").arg(master.data_dir()), "")?.ok()
+    };
+    on_data(&master, ["snapshot", "save"])?;
+    master.stop()?;
+    ensure!(watchdog()?.ends_with('V') && fence_process().is_err());
+    on_data(&master, ["cluster", "restore"])?;
+    master.arguments.retain(|flag| flag != "--self-fence");
+    master.arguments.push("--disable-agent".into());
+    master.spawn()?;
+    let kubectl = master.kubectl()?;
+    eventually("the Node is restored", WAIT_TIMEOUT, || kubectl.run("get node lost"))?;
+    ensure!(!has_promise(&kubectl)?);
+    Ok(())
+}
+
+#[test]
+fn node_without_the_kernels_watchdog_makes_no_promise() -> Result<()> {
+    let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost"])?;
+    master.kill()?;
+    master.environment.push((STAND_IN.into(), "/no/such/directory".into()));
+    master.spawn()?;
+    let kubectl = master.kubectl()?;
+    eventually("the node says so", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("get node lost -o jsonpath={.status.conditions}")?, "this node does not fence itself")
+    })?;
+    ensure!(!has_promise(&kubectl)? && fence_process().is_err());
+    Ok(())
+}
+
+#[test]
+fn outage_of_the_masters_spares_a_pod_with_a_local_volume_and_marks_the_others_as_disrupted() -> Result<()> {
+    let (network, directory) = (Network::new()?, tempfile::tempdir()?);
+    let (beats, first) = (directory.path(), network.host(10)?);
+    let server = format!("--server=https://{}:6443", first.address);
+    let flags = ["--disable-agent".to_owned(), format!("--advertise-address={}", first.address)];
+    let mut master = Machine::start(first, "server", "master-1", &flags)?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 0)?;
+    let token = format!("--token={}", token(&master.kubeconfig(), &["create"])?.trim());
+    let _node = Machine::start(network.host(11)?, "agent", "lost", &[server, token, "--self-fence".to_owned()])?;
+    ready_nodes(&kubectl, 1)?;
+    let mut pinned = workload("StatefulSet", "db", beats);
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}});
+    pinned["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    let mounts = &mut pinned["spec"]["template"]["spec"]["containers"][0]["volumeMounts"];
+    *mounts = json!([mounts[0], {"name": "data", "mountPath": "/data"}]);
+    let spec = &workload("StatefulSet", "bare", beats)["spec"]["template"]["spec"];
+    let bare = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "bare"}, "spec": spec});
+    for (name, object) in [("db", pinned), ("bare", bare)] {
+        eventually("it is accepted", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &object.to_string()))?;
+        eventually("it runs", WAIT_TIMEOUT, || {
+            ensure!(beat(beats, name, "lost")? > 0);
+            Ok(())
+        })?;
+    }
+
+    master.process.take().context("not running")?.stop()?;
+    wait_until_stopped(beats, "bare")?;
+    let before = beat(beats, "db", "lost")?;
+    eventually("the database goes on", WAIT_TIMEOUT, || {
+        ensure!(beat(beats, "db", "lost")? > before);
+        Ok(())
+    })?;
+    master.spawn()?;
+    eventually("the other pod is marked", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("get pod bare -o jsonpath={.status.conditions}")?, "DisruptionTarget")
+    })?;
+    ensure!(kubectl.run("get pod db-0 -o jsonpath={.status.containerStatuses[0].restartCount}")? == "0");
+    Ok(())
 }
