@@ -15,7 +15,7 @@ mod token_client;
 mod trust;
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -45,7 +45,7 @@ const PKI: &str = "pki";
 pub struct EnrollConfig {
     /// The URL of any master, as `https://HOST:PORT`.
     pub server: String,
-    /// The source of the join token, which is needed only while the node has no certificates.
+    /// The source of the join token, which is needed only while the node has no certificates for its name and cluster.
     pub token: Option<TokenSource>,
     /// The Node object's name.
     pub node_name: String,
@@ -104,7 +104,7 @@ pub enum EnrollError {
     NoToken,
     /// The agent's directory holds certificates that were issued to a node with another name.
     #[error(
-        "{} belongs to the node {found:?}, not {expected:?}: use that --node-name, or remove the directory and give a token",
+        "{} belongs to the node {found:?}, not {expected:?}: use that --node-name, or give the new one and a --token",
         directory.display()
     )]
     OtherNode { directory: PathBuf, found: String, expected: String },
@@ -199,7 +199,8 @@ pub struct Enrolled {
 }
 
 /// Uses the node's existing certificates, or waits for a master and requests them with the token. Whether existing certificates are still
-/// valid is checked while the agent runs, since neither a master nor the clock can be relied on now.
+/// valid is checked while the agent runs, since neither a master nor the clock can be relied on now. A node that has a new name, or the
+/// join token of another cluster, joins again first.
 ///
 /// # Errors
 ///
@@ -214,20 +215,26 @@ async fn enroll_node(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
         return Err(EnrollError::ServerAddress(config.server));
     }
     let directory = config.agent_dir.join(PKI);
-    let enrolled = Enrolled { files: Files::at(&directory), config, ca_changed: Arc::default() };
+    let mut enrolled = Enrolled { files: Files::at(&directory), config, ca_changed: Arc::default() };
     let Some(certificate) = enrolled.files.client_certificate()? else {
         enrolled.join_first().await?;
         return Ok(enrolled);
     };
-    if certificate.node_name() != enrolled.config.node_name {
-        return Err(EnrollError::OtherNode {
-            directory,
-            found: certificate.node_name(),
-            expected: enrolled.config.node_name,
-        });
+    let (found, expected) = (certificate.node_name(), enrolled.config.node_name.clone());
+    if found == expected {
+        enrolled.follow_token().await;
+    } else if enrolled.config.token.is_some() {
+        enrolled.join_first().await?;
+    } else {
+        return Err(EnrollError::OtherNode { directory, found, expected });
     }
     enrolled.ensure_serving()?;
     Ok(enrolled)
+}
+
+/// Returns the name under which the agent with this directory has joined a cluster.
+pub fn enrolled_name(agent_dir: &Path) -> Option<String> {
+    Some(Files::at(&agent_dir.join(PKI)).client_certificate().ok()??.node_name())
 }
 
 impl Enrolled {
@@ -275,7 +282,7 @@ impl Enrolled {
 
     /// Returns the path of the file that stores the API servers which the cluster advertises.
     pub(crate) fn servers_file(&self) -> PathBuf {
-        self.config.agent_dir.join(PKI).join("servers")
+        self.files.servers()
     }
 }
 

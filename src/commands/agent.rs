@@ -92,6 +92,9 @@ async fn enroll(
         Some(addresses) => addresses.primary(),
         None => machine::wait_for_address(&args.address_search(), health).await,
     };
+    // A leftover token must not make a new Node of a machine whose host name has changed by accident.
+    let joined_as = node::enrolled_name(&args.data_dir.join("agent"));
+    let token = token.filter(|_| args.node_name.is_some() || joined_as.is_none_or(|name| name == node_name));
     let config = EnrollConfig {
         server: args.server.trim_end_matches('/').to_owned(),
         token,

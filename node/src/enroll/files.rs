@@ -81,6 +81,17 @@ impl Files {
         self.directory.join("ca.crt")
     }
 
+    pub(super) fn servers(&self) -> PathBuf {
+        self.directory.join("servers")
+    }
+
+    /// Removes what the node has learned from its cluster besides certificates: its masters and its settings.
+    pub(super) fn forget_cluster(&self) -> Result<(), EnrollError> {
+        [self.servers(), self.directory.join(SETTINGS)].into_iter().try_for_each(|path| {
+            atomic_file::remove(&path).map_err(|error| EnrollError::File { path, source: error.source })
+        })
+    }
+
     /// Returns the paths of the client certificate and its key, which are the same file.
     pub(super) fn client_pair(&self) -> (PathBuf, PathBuf) {
         self.pair("client")
@@ -158,10 +169,14 @@ impl Files {
     }
 
     /// Reverts to the node's previous client certificate and returns true. Returns false, and changes nothing, if that certificate is not
-    /// usable.
+    /// usable, or is for a former name.
     pub(super) fn restore_client(&self, now: SystemTime) -> Result<bool, EnrollError> {
+        let name = self.client_certificate()?.map(|current| current.node_name());
+        let fits = |certificate: Certificate| {
+            self.is_usable(&certificate, now) && name.is_none_or(|name| name == certificate.node_name())
+        };
         let previous = fs::read_to_string(self.directory.join(PREVIOUS_CLIENT)).unwrap_or_default();
-        if !parse(previous.as_bytes()).is_ok_and(|certificate| self.is_usable(&certificate, now)) {
+        if !parse(previous.as_bytes()).is_ok_and(fits) {
             return Ok(false);
         }
         tracing::info!("reverting to the node's previous client certificate");
@@ -255,10 +270,14 @@ mod tests {
 
     /// Returns a certificate and key that are valid during `year`.
     fn issued(year: i32) -> Pair {
+        issued_to("n1", year)
+    }
+
+    fn issued_to(name: &str, year: i32) -> Pair {
         let [key, ca_key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
         let ca = rcgen::Issuer::new(rcgen::CertificateParams::default(), ca_key);
         let mut params = rcgen::CertificateParams::default();
-        params.distinguished_name.push(rcgen::DnType::CommonName, "n1");
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
         params.not_before = rcgen::date_time_ymd(year, 1, 1);
         params.not_after = rcgen::date_time_ymd(year + 1, 1, 1);
         Pair { certificate: params.signed_by(&key, &ca).unwrap().pem(), key: key.serialize_pem() }
@@ -275,6 +294,15 @@ mod tests {
         assert!(files.has_usable_client(year(2031)).unwrap());
         assert!(files.restore_client(year(2030)).unwrap());
         assert!(files.has_usable_client(year(2030)).unwrap());
+    }
+
+    #[test]
+    fn renamed_node_never_reverts_to_the_certificate_of_its_former_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::at(directory.path());
+        files.write_client(&issued(2030)).unwrap();
+        files.write_client(&issued_to("n2", 2031)).unwrap();
+        assert!(!files.restore_client(year(2030)).unwrap());
     }
 
     #[test]

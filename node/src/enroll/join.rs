@@ -1,4 +1,5 @@
-//! Obtains a client certificate for the node with its token: the first one, and another when the current one is no longer usable.
+//! Obtains a client certificate for the node with its token: the first one, and another when the current one is no longer usable, or is
+//! for another name or cluster.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,6 +21,8 @@ pub(super) const RETRY: Duration = Duration::from_secs(3);
 const ATTEMPTS_PER_EXCHANGE: u32 = 20;
 /// The read timeout of the node's connections to a master while the node joins the cluster.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a starting node tries to join the cluster that its token names, before it stays in its own.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Enrolled {
     /// Returns the health check that reports whether the node has a certificate that the cluster accepts.
@@ -28,8 +31,8 @@ impl Enrolled {
         self.config.health.check("certificates", fix)
     }
 
-    /// Joins the cluster for the first time. It keeps waiting for a master, the network, the right time or free disk space, but gives up if
-    /// the cluster rejects the node.
+    /// Joins the cluster for the first time under this name. It keeps waiting for a master, the network, the right time or free disk space,
+    /// but gives up if the cluster rejects the node.
     pub(super) async fn join_first(&self) -> Result<(), EnrollError> {
         let (server, check) = (&self.config.server, self.check());
         startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
@@ -42,11 +45,46 @@ impl Enrolled {
         }
     }
 
+    /// Moves the node to the cluster of its join token, if the node does not trust that token's CA. A node that cannot move stays where it
+    /// is: the token may be from before a rotation of the CA, and still be in the environment.
+    pub(super) async fn follow_token(&mut self) {
+        let Some(TokenSource::Given(token)) = &self.config.token else {
+            return;
+        };
+        if !self.is_foreign(token) {
+            return;
+        }
+        let server = &self.config.server;
+        startup_check(&self.config.health).pending(format_args!("joining the token's cluster at {server}"));
+        let error = match tokio::time::timeout(MOVE_TIMEOUT, self.join_with(server, token)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no certificate within {MOVE_TIMEOUT:?}"),
+        };
+        tracing::warn!(error, "the token is of another cluster, which this node cannot join; it stays in its own");
+        // Or else the node would move at the next outage of its masters.
+        let (urls, trusted) = (self.servers(), self.files.ca_hashes().unwrap_or_default());
+        let answers = join_all(urls.iter().map(|url| trust::ca_hashes(url))).await;
+        if answers.iter().flatten().flatten().any(|hash| trusted.contains(hash)) {
+            self.config.token = None;
+        }
+    }
+
+    /// Returns whether the node has joined a cluster, and `token` names none of its CAs.
+    fn is_foreign(&self, token: &EnrollToken) -> bool {
+        let has_joined = self.files.client_certificate().is_ok_and(|certificate| certificate.is_some());
+        has_joined && self.files.ca_hashes().is_ok_and(|trusted| !trusted.contains(&token.ca_hash))
+    }
+
     async fn join(&self, server: &str) -> Result<(), EnrollError> {
         let token = match self.config.token.as_ref().ok_or(EnrollError::NoToken)? {
             TokenSource::Given(token) => return self.join_with(server, token).await,
             TokenSource::Exchange(pre_shared) => pre_shared.exchange(server).await?,
         };
+        // Two clusters may have the same pre-shared token, so it takes no node from one to the other.
+        if self.is_foreign(&token) {
+            return Err(EnrollError::CaChanged { server: server.to_owned(), found: trust::hex_list(&[token.ca_hash]) });
+        }
         for _ in 1..ATTEMPTS_PER_EXCHANGE {
             match self.join_with(server, &token).await {
                 // Behind a load balancer, another master may not know the new token yet.
@@ -69,6 +107,7 @@ impl Enrolled {
         let pair = request::certificate(&client, &Subject::of(&self.config, Purpose::Client)).await?;
         let trusted = self.files.ca_hashes().unwrap_or_default();
         if !trusted.contains(&token.ca_hash) {
+            self.files.forget_cluster()?;
             self.files.write_ca(&ca)?;
         }
         self.ensure_serving()?;
