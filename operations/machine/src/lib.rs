@@ -40,6 +40,11 @@ pub fn has_address(address: IpAddr) -> bool {
     address.is_loopback() || detect::addresses().any(|(_, own)| own == address)
 }
 
+/// Returns the addresses of the network interface `name`.
+pub fn addresses_of(name: &str) -> impl Iterator<Item = IpAddr> {
+    detect::addresses().filter(move |(interface, _)| interface == name).map(|(_, address)| address)
+}
+
 /// Runs one of the machine's programs, and returns its output.
 pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
     let path = node::find_program(program).with_context(|| format!("{program} is not installed"))?;

@@ -45,6 +45,8 @@ pub trait InitSystem: Send + Sync {
     /// Writes the service's definition, and returns whether it has changed. The definition must make the service wait until the disks of
     /// `data_dir` and `local_storage` are mounted.
     fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>) -> Result<bool>;
+    /// Returns the file that makes the service wait for its disks, if the definition has one.
+    fn mounts_file(&self) -> Option<PathBuf>;
     fn enable(&self) -> Result<()>;
     /// Stops and disables the service, and removes its definition.
     fn uninstall(&self) -> Result<()>;
@@ -102,6 +104,11 @@ impl Service {
         self.config_file().with_extension("yaml.previous")
     }
 
+    /// Returns the path of the file that records which settings each path of `xebec install --config` has given.
+    pub fn sources_file(self) -> PathBuf {
+        self.config_file().with_extension("sources.json")
+    }
+
     pub fn environment_file(self) -> PathBuf {
         self.config_file().with_extension("env")
     }
@@ -142,6 +149,12 @@ impl Service {
         let named = settings.get("data-dir").and_then(|(_, dir)| dir.as_str());
         // A service runs in the root directory.
         Ok(Path::new("/").join(named.unwrap_or(DATA_DIR)))
+    }
+
+    /// Returns the data directory in which the service has last run.
+    pub fn recorded_data_dir(self) -> Option<PathBuf> {
+        let line = fs::read_to_string(self.data_dir_record()).ok()?;
+        line.strip_suffix('\n').map(|path| Path::new("/").join(path))
     }
 
     /// The data directory that a flag names, or else that of the installed service, or else the default one.

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::{flags_of, read};
 use crate::Flags;
@@ -17,6 +17,12 @@ pub enum Configuration<'a> {
     WithDropIns(&'a Path),
     /// Several files, each of which is merged over the earlier ones as a drop-in file is.
     Layers(&'a [PathBuf]),
+    /// Layers, of which the file `from` is read without `values`. Of a list, only the given items are left out.
+    LayersWithout {
+        files: &'a [PathBuf],
+        from: &'a Path,
+        values: &'a Map<String, Value>,
+    },
 }
 
 /// The data for one key of the merged configuration: the names of the files that set the key, as one string, and the flags that the key
@@ -35,7 +41,7 @@ impl Configuration<'_> {
     pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
         let mut entries = Vec::from_iter(self.entries(command)?);
         // Two keys may name one flag, such as k3s' name and Xebec's. The later file's must come last.
-        if let Self::Layers(files) = self {
+        if let Self::Layers(files) | Self::LayersWithout { files, .. } = self {
             entries.sort_by_key(|(_, (source, _))| {
                 files.iter().rposition(|file| source.ends_with(&*file.to_string_lossy()))
             });
@@ -52,7 +58,13 @@ impl Configuration<'_> {
     pub fn entries(self, command: &Flags) -> Result<BTreeMap<String, (String, Value)>> {
         let mut entries = BTreeMap::new();
         for file in self.files()? {
-            for (key, value) in read(&file, command)? {
+            let mut found = read(&file, command)?;
+            if let Self::LayersWithout { from, values, .. } = self
+                && from == file
+            {
+                found.retain(|name, value| values.get(name).is_none_or(|unwanted| subtract(value, unwanted)));
+            }
+            for (key, value) in found {
                 let (name, file) = (key.trim_end_matches('+'), file.display());
                 let entry = match entries.remove(name).filter(|_| name != key) {
                     Some((files, earlier)) => {
@@ -70,7 +82,7 @@ impl Configuration<'_> {
     pub fn files(self) -> Result<Vec<PathBuf>> {
         let file = match self {
             Self::Alone(file) => return Ok(vec![file.to_owned()]),
-            Self::Layers(files) => return Ok(files.to_vec()),
+            Self::Layers(files) | Self::LayersWithout { files, .. } => return Ok(files.to_vec()),
             Self::WithDropIns(file) => file,
         };
         let mut folder = file.as_os_str().to_owned();
@@ -92,6 +104,20 @@ impl Configuration<'_> {
     }
 }
 
+/// Removes `unwanted` from `value`, and returns whether anything is left. Values are compared as texts, as on a command line.
+fn subtract(value: &mut Value, unwanted: &Value) -> bool {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let unwanted = Vec::from_iter(items(unwanted.clone()).iter().map(text));
+    let is_left = |item: &Value| !unwanted.contains(&text(item));
+    match value {
+        Value::Array(list) => {
+            list.retain(is_left);
+            !list.is_empty()
+        }
+        one => is_left(one),
+    }
+}
+
 fn items(value: Value) -> Vec<Value> {
     match value {
         Value::Array(items) => items,
@@ -103,6 +129,19 @@ fn items(value: Value) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_are_left_out_of_one_layer_only_where_they_are_unchanged() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = ["installed.yaml", "named.yaml"].map(|name| folder.path().join(name));
+        std::fs::write(&files[0], "{a: 1, edited: 2, list: [x, y], short: [x], shared: s}").unwrap();
+        std::fs::write(&files[1], "{shared: s}").unwrap();
+        let values = serde_json::json!({"a": "1", "edited": "1", "list": ["x"], "short": ["x"], "shared": "s"});
+        let layers =
+            Configuration::LayersWithout { files: &files, from: &files[0], values: values.as_object().unwrap() };
+        let flags = Vec::from_iter(layers.flags(&Flags(Vec::new())).unwrap().into_iter().flat_map(|(_, flags)| flags));
+        assert_eq!(flags, ["--edited=2", "--list=y", "--shared=s"]);
+    }
 
     #[test]
     fn later_layer_replaces_or_extends_only_its_own_keys_and_its_flags_come_last() {

@@ -54,6 +54,10 @@ impl InitSystem for OpenRc {
         install_file(&self.script(), SCRIPT.replace(LOCAL, program).as_bytes(), 0o755)
     }
 
+    fn mounts_file(&self) -> Option<PathBuf> {
+        None
+    }
+
     fn enable(&self) -> Result<()> {
         output("rc-update", &["add", &self.0.name(), "default"]).map(drop)
     }

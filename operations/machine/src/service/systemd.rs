@@ -32,7 +32,7 @@ impl Systemd {
     }
 
     /// Returns the path of the systemd drop-in file that makes the service start only after its data directory is mounted.
-    fn mounts_file(&self) -> PathBuf {
+    fn mounts_drop_in(&self) -> PathBuf {
         self.unit_file().with_extension("service.d").join("data-dir.conf")
     }
 
@@ -58,7 +58,7 @@ impl InitSystem for Systemd {
     }
 
     fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>) -> Result<bool> {
-        install_file(&self.mounts_file(), mounts(data_dir, local_storage)?.as_bytes(), 0o644)?;
+        install_file(&self.mounts_drop_in(), mounts(data_dir, local_storage)?.as_bytes(), 0o644)?;
         let file = self.unit_file();
         if program != PACKAGED {
             return install_file(&file, self.0.unit.replace(LOCAL, program).as_bytes(), 0o644);
@@ -70,6 +70,10 @@ impl InitSystem for Systemd {
             atomic_file::remove(&file)?;
         }
         Ok(is_stale)
+    }
+
+    fn mounts_file(&self) -> Option<PathBuf> {
+        Some(self.mounts_drop_in())
     }
 
     fn enable(&self) -> Result<()> {
@@ -87,9 +91,9 @@ impl InitSystem for Systemd {
             }
         }
         atomic_file::remove(&self.unit_file())?;
-        atomic_file::remove(&self.mounts_file())?;
+        atomic_file::remove(&self.mounts_drop_in())?;
         // The folder stays if it holds the operator's own drop-ins.
-        let _ = self.mounts_file().parent().map(fs::remove_dir);
+        let _ = self.mounts_drop_in().parent().map(fs::remove_dir);
         reload()
     }
 
