@@ -34,12 +34,14 @@ pub mod peers;
 pub mod recovery;
 #[cfg(test)]
 mod reference;
+mod request;
 pub mod run;
 pub mod s3;
 pub mod secrets_encrypt;
 pub mod security;
 pub mod serving;
 pub mod snapshot;
+mod sources;
 pub mod state;
 pub mod store_auth;
 pub mod timers;

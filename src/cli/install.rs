@@ -83,6 +83,15 @@ pub struct InstallArgs {
     /// The names of the settings that differ from the installed ones.
     #[arg(skip)]
     pub changed_settings: Vec<String>,
+    /// The record of which file has given which setting; none if the installed record is current.
+    #[arg(skip)]
+    pub sources: Option<String>,
+    /// Whether this command was given an --agent-token, as opposed to the installed configuration having one.
+    #[arg(skip)]
+    pub gives_agent_token: bool,
+    /// Whether this is a step of `xebec migrate`, which disables the former service afterwards.
+    #[arg(skip)]
+    pub is_migration: bool,
     /// Whether to copy the files that were written for k3s.
     #[arg(skip)]
     pub takes_over_k3s_files: bool,

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches};
 use flag_sources::config_file::Configuration;
@@ -13,9 +13,10 @@ use installer::k3s_files::{self, CONFIG as K3S_CONFIG, REGISTRIES as K3S_REGISTR
 use machine::service::Service;
 
 use super::flags::describe;
-use super::install::{CheckArgs, InstallArgs, Role, settings};
-use super::layers::{self, Layers, Settings};
-use super::{Cli, Command, help};
+use super::install::{CheckArgs, InstallArgs, Role};
+use super::layers::Layers;
+use super::request::{Request, without};
+use super::{Cli, Command, help, sources};
 
 const STORE: &str = "store";
 
@@ -87,33 +88,15 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environ
     let takes_over_k3s_files = k3s_files::apply_to(service, named.as_deref());
     let named = if takes_over_k3s_files && named.is_none() { config_of_k3s()? } else { named };
     let layers = Layers::find(service, named.as_deref(), environment)?;
-    let mut cli = parse_line(head, gather(service, &layers.environment, as_layers(&layers.asked()), rest)?)?;
+    let request = Request { service, head, rest, environment, layers: &layers };
+    let path = named.as_deref().filter(|_| !layers.named.is_empty()).and_then(sources::key);
+    let change = request.change(path);
+    let (own, files) = (service.config_file(), layers.asked());
+    let asked = without(&files, &own, &change.dropped.removed);
+    let mut cli = parse_line(head, gather(service, &layers.environment, asked, rest)?)?;
     if let Command::Install(args) = &mut cli.command {
         args.takes_over_k3s_files = takes_over_k3s_files;
-        let read = |environment: &Environment, files: &[PathBuf], rest: &[OsString]| -> Result<Settings> {
-            let line = gather(service, environment, as_layers(files), rest)?;
-            // A drop-in file may have a flag that is required.
-            let all = Cli::command().ignore_errors(true).try_get_matches_from(head.iter().chain(&line.arguments))?;
-            let given = all.subcommand().and_then(|(_, of)| of.subcommand_matches(service.role));
-            settings(&subcommand(service.role), given.context("expected a role")?)
-        };
-        let no_variables = Environment::new();
-        let own = read(&no_variables, &layers.own, &[]).unwrap_or_default();
-        let installed = read(&no_variables, &layers.installed(), &[]).unwrap_or_default();
-        let asked = read(environment, &layers.asked(), rest)?;
-        if let Some(name) = layers::overridden(&own, &installed, &asked, |name| layers.drop_ins_replace(name)) {
-            bail!(
-                "nothing was installed: a file in {}.d sets {name}, so change it there",
-                service.config_file().display()
-            );
-        }
-        let now = read(environment, &layers.saved(), rest)?;
-        if layers.own.is_empty() {
-            args.settings = Some(now);
-        } else if now != own {
-            args.changed_settings = layers::changed(&own, &now);
-            args.settings = Some(now);
-        }
+        request.complete(change, args)?;
     }
     Ok(cli)
 }
@@ -128,10 +111,6 @@ fn config_of_k3s() -> Result<Option<PathBuf>> {
         "note: the first installation takes over the settings of {K3S_CONFIG}; --config=/dev/null leaves k3s' files unread"
     );
     Ok(Some(file.to_owned()))
-}
-
-fn as_layers(files: &[PathBuf]) -> Option<Configuration<'_>> {
-    (!files.is_empty()).then_some(Configuration::Layers(files))
 }
 
 /// Returns the clap definition of the subcommand `name`, which must exist.
@@ -157,7 +136,7 @@ fn file_of(arguments: &[OsString], environment: &Environment) -> Option<PathBuf>
 }
 
 /// Collects a role's flags from the environment, the file and the command line. Later sources take precedence.
-fn gather(
+pub(super) fn gather(
     service: Service,
     environment: &Environment,
     file: Option<Configuration<'_>>,
@@ -175,7 +154,9 @@ fn gather(
     }
     let is_of_k3s = match file {
         Some(Configuration::WithDropIns(file)) => file == Path::new(K3S_CONFIG),
-        Some(Configuration::Layers(files)) => files.iter().any(|file| file == Path::new(K3S_CONFIG)),
+        Some(Configuration::Layers(files) | Configuration::LayersWithout { files, .. }) => {
+            files.iter().any(|file| file == Path::new(K3S_CONFIG))
+        }
         Some(Configuration::Alone(_)) | None => false,
     };
     let mut words =
@@ -186,7 +167,7 @@ fn gather(
         );
     }
     let mut flags = line.arguments.iter().filter_map(|word| word.to_str());
-    let is_copied = matches!(file, Some(Configuration::Layers(_))) && k3s_files::apply_to(service, None);
+    let is_copied = matches!(file, Some(Configuration::LayersWithout { .. })) && k3s_files::apply_to(service, None);
     if is_of_k3s
         && !is_copied
         && Path::new(K3S_REGISTRIES).exists()

@@ -16,6 +16,8 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         no_start: args.no_start,
         settings: args.settings,
         changed_settings: args.changed_settings,
+        sources: args.sources,
+        gives_agent_token: args.gives_agent_token,
         takes_over_k3s_files: args.takes_over_k3s_files,
         cluster_reset: server.is_some_and(|server| server.cluster_reset),
         kubeconfig_copy: server.and_then(|server| Some(server.kubeconfig.file()?.path)),
@@ -25,7 +27,8 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         if args.no_start || args.skip_checks {
             return Ok(());
         }
-        check::report(super::check::options(&args.role), false).await
+        let counts = |name: &str| !args.is_migration || name != check::K3S;
+        check::report_some(super::check::options(&args.role), false, counts).await
     };
     install::run(options, preflight).await
 }

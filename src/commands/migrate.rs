@@ -30,7 +30,7 @@ pub async fn run(args: MigrateArgs) -> Result<()> {
 
 async fn replace(options: Options, part: Part, given: &MachineArgs, join: Option<&str>) -> Result<()> {
     let mut plan = migrate::plan(part, join, given.token.as_deref(), OWN_FLAGS)?;
-    let Command::Install(installation) = cli::parse(plan.install_command(&given.flags), [])?.command else {
+    let Command::Install(mut installation) = cli::parse(plan.install_command(&given.flags), [])?.command else {
         unreachable!("the line is that of `xebec install`");
     };
     let role = installation.role.options();
@@ -55,6 +55,7 @@ async fn replace(options: Options, part: Part, given: &MachineArgs, join: Option
     }
     installer::install::create_config_dir()?;
     plan.write_files(&role.data_dir)?;
+    installation.is_migration = true;
     install::run(installation).await?;
     plan.disable_old_service()
 }

@@ -76,7 +76,8 @@ fn survey(part: Part, own: OwnFlags) -> Result<Plan> {
     }
     let unit = units.iter().find(|unit| unit.is_enabled()).or(units.first());
     let unit = unit.context(
-        "this machine has no systemd unit of k3s or of the kubelet; give their settings to `xebec install` instead",
+        "this machine has no systemd unit of k3s or of the kubelet; disable their service, reboot, and give their settings to \
+         `xebec install` instead",
     )?;
     match unit.name {
         "kubelet" => kubeadm::plan(unit, part, own),

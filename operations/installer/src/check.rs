@@ -4,6 +4,7 @@
 
 mod cluster;
 mod firewall;
+mod k3s;
 mod master;
 mod network;
 mod paths;
@@ -16,7 +17,7 @@ use std::path::PathBuf;
 
 use admin::errors::describe;
 use anyhow::{Result, ensure};
-use cluster_settings::ClusterSettings;
+use cluster_settings::{ClusterSettings, Values};
 use file_util::disk_space::DiskSpace;
 use machine::Search;
 use machine::service::Service;
@@ -25,6 +26,7 @@ use node::{PreflightFailure, ProxyMode};
 
 use crate::{Role, membership};
 
+pub use k3s::NAME as K3S;
 pub(crate) use master::responds as master_responds;
 
 /// The free disk space that the preflight check requires, which is enough for the datastore with its reserve and a few images.
@@ -67,6 +69,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the cluster's settings, or the defaults if they are not known yet.
+    fn expected_settings(&self) -> Option<ClusterSettings> {
+        self.settings.clone().or_else(|| ClusterSettings::new(&Values::new(), self.address_search.is_ipv6).ok())
+    }
+
     /// The address at which the store listens for other members, if it does.
     fn peer_address(&self) -> Option<SocketAddr> {
         let mut listeners = self.listeners.iter();
@@ -77,7 +84,8 @@ impl Options {
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 14] = [
+    (K3S, k3s::check),
     ("flags", flags),
     ("programs", programs),
     ("kernel", kernel),
@@ -107,34 +115,17 @@ pub async fn report_some(mut options: Options, all: bool, counts: impl Fn(&str) 
     found.push(("network", network::check(&options).await));
     let role = &options.role;
     if let Some(url) = role.master.as_deref() {
-        let mut master = master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
-        let is_foreign = membership::is_of_other_cluster(role).await;
-        if is_foreign {
-            master.extend(master::other_cluster(role, url));
-        }
-        let can_join = (!role.has_begun() || is_foreign) && !master.iter().any(|failure| failure.is_fatal);
-        found.push(("master", master));
-        if let Some(token) = role.token.as_deref().filter(|_| can_join) {
-            let applicant = cluster::applicant(&options);
-            let is_asked = applicant.is_some();
-            match token::check(role, url, token, applicant).await {
-                Ok(verdict) => {
-                    found.push(("token", Vec::new()));
-                    if is_asked {
-                        found.push(("cluster", cluster::failures(role.service, verdict)));
-                    }
-                }
-                Err(failure) => found.push(("token", vec![failure])),
-            }
-        } else if can_join && let Some(missing) = token::check_missing(role) {
-            found.push(("token", vec![missing]));
-        }
+        found.extend(ask_master(&options, url).await);
     }
     if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
         found.push(("token", vec![PreflightFailure::warning(weakness, WEAKNESS_FIX)]));
     }
+    found.retain(|(name, _)| counts(name));
+    if found.iter().any(|(name, lacks)| *name == K3S && !lacks.is_empty()) {
+        found.retain(|(name, _)| !k3s::CONSEQUENCES.contains(name));
+    }
     let mut errors = Vec::new();
-    for (name, mut lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
+    for (name, mut lacks) in found {
         if !machine::is_root() {
             lacks.iter_mut().for_each(excuse_missing_permission);
         }
@@ -149,6 +140,41 @@ pub async fn report_some(mut options: Options, all: bool, counts: impl Fn(&str) 
     }
     ensure!(errors.is_empty(), "this machine is not ready: {}", errors.join(", "));
     Ok(())
+}
+
+/// Runs the checks that ask the master at `url`: whether it responds, and whether it would admit this machine if that has to join.
+async fn ask_master(options: &Options, url: &str) -> Vec<(&'static str, Vec<PreflightFailure>)> {
+    let role = &options.role;
+    let is_renamed = membership::former_name(role).is_some();
+    // A node that is to move or to be renamed does so at once, or not at all.
+    let may_wait = !is_renamed && !membership::has_token_of_other_cluster(role);
+    let mut master = master::check(url, may_wait && (role.has_begun() || role.pre_shared_token().is_some())).await;
+    let is_foreign = membership::is_of_other_cluster(role).await;
+    if is_foreign {
+        master.extend(master::other_cluster(role, url));
+    }
+    let must_join = !role.has_begun() || is_foreign || is_renamed;
+    let can_join = must_join && !master.iter().any(|failure| failure.is_fatal);
+    let mut found = vec![("master", master)];
+    if let Some(token) = role.token.as_deref().filter(|_| can_join) {
+        let applicant = cluster::applicant(options);
+        let is_asked = applicant.is_some();
+        match token::check(role, url, token, applicant).await {
+            Ok(verdict) => {
+                found.push(("token", Vec::new()));
+                if is_asked {
+                    found.push(("cluster", cluster::failures(role.service, verdict)));
+                }
+            }
+            Err(failure) => found.push(("token", vec![failure])),
+        }
+    } else if can_join
+        && !is_renamed
+        && let Some(missing) = token::check_missing(role)
+    {
+        found.push(("token", vec![missing]));
+    }
+    found
 }
 
 /// Turns an error into a warning if it shows only that this user lacks a permission, which the service has as root.
@@ -189,6 +215,14 @@ fn node_name(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let Some(node) = &role.node else {
         return Vec::new();
     };
+    if let Some(former) = membership::former_name(role).filter(|_| role.node_name.is_none() || role.token.is_none()) {
+        let fix =
+            format!("add --node-name {former}; to join as a new Node instead, give the new --node-name and a --token");
+        return vec![PreflightFailure::fatal(
+            format!("this node has joined as {former}, but has another name now"),
+            fix,
+        )];
+    }
     // The name is also the value of this label, unless a flag sets the label.
     let labels = &node.kubelet.config.node_labels;
     let has_label = labels.contains_key("kubernetes.io/hostname");
@@ -242,6 +276,10 @@ fn address(options: &Options) -> Vec<PreflightFailure> {
         Service::AGENT => ("--node-ip", options.node_ip),
         _ => ("--advertise-address", options.advertise_address),
     };
+    if let Some(address) = options.node_ip.filter(|ip| options.role.node.is_some() && !machine::has_address(*ip)) {
+        let fix = "name one of its addresses, or bring that interface up; behind NAT, the public one is the --node-external-ip";
+        return vec![PreflightFailure::fatal(format!("--node-ip: this machine does not have {address}"), fix)];
+    }
     if let Some(error) = &options.address_error {
         return vec![PreflightFailure::fatal(describe(error), "correct the flag").caused_by(error.as_ref())];
     }

@@ -1,18 +1,24 @@
 //! `xebec install`: installs the binary, the service unit and the configuration of a master or node, and starts the service. When it is run
-//! again, it restarts the service only if that runs another binary or other settings, or must join again.
+//! again, it restarts the service only if that runs another binary or other settings, or must join again. A run that fails is
+//! undone (ADR 0166).
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
+mod access;
+mod cluster_flags;
 mod former_role;
+mod interrupt;
+mod node_checks;
 mod observe;
+mod undo;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use admin::cluster::ClusterAccess;
-use admin::kubeconfig;
-use anyhow::{Context, Result, bail, ensure};
+use admin::errors::{advice, describe};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use file_util::atomic_file;
 use flag_sources::config_file;
 use machine::data_disk::{DataDisk, Missing};
@@ -22,8 +28,11 @@ use masters::{data_dir, version};
 use serde_json::{Map, Value};
 
 use crate::{Role, check, k3s_files};
+pub use access::show_access;
 use former_role::FormerRole;
+use interrupt::say;
 pub use observe::start;
+use undo::Before;
 
 /// The directories in which packages install image archives.
 const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
@@ -37,6 +46,10 @@ pub struct Options {
     pub settings: Option<Map<String, Value>>,
     /// The names of the settings that differ from the installed ones. The list is empty at a first installation.
     pub changed_settings: Vec<String>,
+    /// The record of which file has given which setting; `None` if the installed record is current.
+    pub sources: Option<String>,
+    /// Whether the command was given an `--agent-token`.
+    pub gives_agent_token: bool,
     /// Whether the flags for the master's service include `--cluster-reset`. That flag is not allowed in an installed service.
     pub cluster_reset: bool,
     /// Whether to copy the files that were written for k3s.
@@ -53,11 +66,42 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     ensure!(machine::is_root(), "installing needs root: use sudo");
     let former = FormerRole::find(&args).await?;
     refuse_what_cannot_be(&args)?;
-    let token = role.token.as_deref();
-    Token::from_flag(token).context("--token")?;
+    Token::from_flag(role.token.as_deref()).context("--token")?;
     preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
     confirm_downgrade(service)?;
     let program = install_binary(service)?;
+    let former = former.as_ref();
+    if args.no_start {
+        write(&args, former, program).await?;
+        println!("It was not started, because of --no-start.");
+        return former.map_or(Ok(()), FormerRole::forget);
+    }
+    let (before, interrupted) = (Before::read(role).await?, interrupt::watch()?);
+    let attempt = async {
+        let is_unchanged = write(&args, former, program).await?;
+        activate(&args, is_unchanged && runs(service, program) && observe::has_current_settings(role).await).await
+    };
+    let outcome = tokio::select! {
+        outcome = Box::pin(attempt) => outcome,
+        () = interrupted => Err(anyhow!("interrupted")),
+    };
+    let Err(error) = outcome else {
+        return former.map_or(Ok(()), FormerRole::forget);
+    };
+    let undone = match former {
+        Some(former) => former.undo(role, &before, program).await,
+        None => before.restore(role).await.map(str::to_owned),
+    };
+    let state = undone.unwrap_or_else(|second| format!("Undoing this has failed too: {}", describe(&second)));
+    let fix = advice(&error).map_or_else(String::new, |advice| format!("\nfix: {advice}"));
+    bail!("{}\n{state}{fix}", describe(&error))
+}
+
+/// Writes the service's files, stops the service of a `former` role, and enables the new one. Returns whether the service's definition
+/// is unchanged, and it has the token if it still has to join.
+async fn write(args: &Options, former: Option<&FormerRole>, program: &str) -> Result<bool> {
+    let (role, service) = (&args.role, args.role.service);
+    let unused_tokens = unused_tokens(args).await;
     let is_new_unit = install_unit(service, program, role)?;
     create_config_dir()?;
     if args.takes_over_k3s_files {
@@ -66,15 +110,23 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
         if !args.changed_settings.is_empty() {
-            println!("These settings have changed: {}.", args.changed_settings.join(", "));
+            say(format_args!("These settings have changed: {}.", args.changed_settings.join(", ")));
         }
+    }
+    if let Some(sources) = &args.sources {
+        atomic_file::write_private(&service.sources_file(), sources)?;
+    }
+    for (flag, command) in unused_tokens {
+        say(format_args!(
+            "This machine stays in its cluster, so {flag} has no effect; `{command}` changes the cluster's token."
+        ));
     }
     if let Some(former) = former {
         former.stop(service)?;
     }
     let has_the_token = role.has_begun() || role.token == service.pending_token();
-    if token.is_some() {
-        service.set_token(token)?;
+    if role.token.is_some() {
+        service.set_token(role.token.as_deref())?;
         // With a token the operator asks for a join, also where data have been.
         if !role.has_begun() {
             atomic_file::remove(&service.data_dir_record())?;
@@ -84,24 +136,23 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         provide_images(&role.data_dir)?;
     }
     service.init().enable()?;
-    println!("{} is installed; its configuration is {}.", service.name(), service.config_file().display());
-    if args.no_start {
-        println!("It was not started, because of --no-start.");
-        return former.map_or(Ok(()), FormerRole::forget);
+    say(format_args!("{} is installed; its configuration is {}.", service.name(), service.config_file().display()));
+    Ok(has_the_token && !is_new_unit)
+}
+
+/// Returns the flags with a pre-shared token that was given but changes nothing, each with the command that would change that token.
+async fn unused_tokens(args: &Options) -> Vec<(&'static str, &'static str)> {
+    let role = &args.role;
+    // An imported cluster has data too, but takes its tokens at its first start.
+    let has_run = role.has_begun() && role.service.data_dir_record().exists();
+    let mut unused = Vec::new();
+    if has_run && role.pre_shared_token().is_some() && !observe::must_join_again(role).await {
+        unused.push(("--token", "xebec token rotate"));
     }
-    let is_current =
-        has_the_token && !is_new_unit && runs(service, program) && observe::has_current_settings(role).await;
-    let outcome = activate(&args, is_current).await;
-    match (former, outcome) {
-        (None, outcome) => outcome,
-        (Some(former), Ok(())) => former.forget(),
-        (Some(former), Err(error)) => {
-            if former.end_after_failure(&args, program)? {
-                bail!("{error}\nThis machine is a node again.");
-            }
-            Err(error)
-        }
+    if has_run && args.gives_agent_token {
+        unused.push(("--agent-token", "xebec token rotate --agent"));
     }
+    unused
 }
 
 /// Writes the definition of `service` for the init system, and returns whether it has changed.
@@ -124,41 +175,28 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
     let service = role.service;
     let worked = service.init().state()?.1 == State::Ready;
     let needs_token = role.token.is_some() && observe::must_join_again(role).await;
-    let needs_start = !worked || !is_current || needs_token;
-    if role.pre_shared_token().is_some() {
-        if !needs_start {
-            println!(
-                "The service is already running, so --token has no effect; `xebec token rotate` changes the cluster's token."
-            );
-        }
-        // A tool that sets up one machine after the other may come to the master later.
-        if let Some(url) = role.master.as_deref()
-            && !role.has_begun()
-            && !check::master_responds(url).await
-        {
-            if !is_current {
-                service.init().restart()?;
-            }
-            println!(
-                "This machine joins as soon as {url} responds; `xebec status` shows whether it has. The token stays in {}{}.",
-                service.environment_file().display(),
-                if service == Service::WITNESS { " until then" } else { "" }
-            );
-            return Ok(());
-        }
-    }
-    if needs_start && let Err(error) = start(service).await {
-        if worked && args.settings.is_some() {
-            fs::rename(service.previous_config_file(), service.config_file())?;
-            service.set_token(None)?;
+    // A tool that sets up one machine after the other may come to the master later.
+    if let Some(url) = role.master.as_deref()
+        && role.pre_shared_token().is_some()
+        && !role.has_begun()
+        && !check::master_responds(url).await
+    {
+        if !is_current {
             service.init().restart()?;
-            bail!("{error}\nThe previous configuration was restored.");
         }
-        return Err(error);
+        say(format_args!(
+            "This machine joins as soon as {url} responds; `xebec status` shows whether it has. The token stays in {}{}.",
+            service.environment_file().display(),
+            if service == Service::WITNESS { " until then" } else { "" }
+        ));
+        return Ok(());
+    }
+    if !worked || !is_current || needs_token {
+        start(service).await?;
     }
     // The service has read it, and it lets others join.
     service.set_token(None)?;
-    println!("{}", observe::outcome(role).await?);
+    say(observe::outcome(role).await?);
     if service == Service::SERVER {
         show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone(), args.on_loopback)?;
     }
@@ -235,16 +273,5 @@ fn provide_images(data_dir: &Path) -> Result<()> {
             std::os::unix::fs::symlink(archive.path(), link)?;
         }
     }
-    Ok(())
-}
-
-/// Gives root a kubeconfig, and shows how to use kubectl. `copy` is the file of `--write-kubeconfig`.
-pub fn show_access(cluster: &ClusterAccess, copy: Option<PathBuf>, on_loopback: bool) -> Result<()> {
-    println!();
-    let is_default = kubeconfig::root::create(&std::path::absolute(cluster.path())?, on_loopback);
-    if let Some(file) = copy.or_else(|| (!is_default).then(|| cluster.path())) {
-        println!("  export KUBECONFIG={}", file.display());
-    }
-    println!("  kubectl get nodes");
     Ok(())
 }

@@ -12,16 +12,51 @@ use crate::Role;
 
 pub const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 pub const REGISTRIES: &str = "/etc/rancher/k3s/registries.yaml";
+pub const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
-/// Paths that exist once k3s has run. Its files then describe a cluster that `xebec migrate` takes over, and include k3s' own add-ons.
-const SIGNS_OF_USE: [&str; 3] = ["/etc/rancher/node", "/etc/rancher/k3s/k3s.yaml", "/var/lib/rancher/k3s/server/tls"];
+/// Paths that exist once k3s has run, and until it is uninstalled.
+const SIGNS_OF_USE: [&str; 3] =
+    ["etc/rancher/k3s/k3s.yaml", "var/lib/rancher/k3s/server/tls", "var/lib/rancher/k3s/agent/kubelet.kubeconfig"];
+/// The folder with the password of k3s' node, whatever its data directory is. Its uninstaller leaves this behind.
+const NODE: &str = "etc/rancher/node";
+/// The folders in which systemd and OpenRC define services.
+const SERVICES: [&str; 2] = ["etc/systemd/system", "etc/init.d"];
+/// The folders in which they list the services that start at boot, each with the command that takes one off that list.
+const ENABLED: [(&str, &str); 2] = [
+    ("etc/systemd/system/multi-user.target.wants", "systemctl disable"),
+    ("etc/runlevels/default", "rc-update delete"),
+];
 
 /// Returns whether an installation of `service` takes the files over. `named` is the file of `--config`.
 pub fn apply_to(service: Service, named: Option<&Path>) -> bool {
     service != Service::WITNESS
         && named.is_none_or(|file| file == Path::new(CONFIG))
         && Service::configured().next().is_none()
-        && !SIGNS_OF_USE.iter().any(|path| Path::new(path).exists())
+        && !is_in_use(Path::new("/"))
+}
+
+/// Returns whether k3s has run, and is still installed. Its files then describe a cluster that `xebec migrate` takes over, and include
+/// k3s' own add-ons.
+fn is_in_use(root: &Path) -> bool {
+    SIGNS_OF_USE.iter().any(|path| root.join(path).exists())
+        || root.join(NODE).exists() && SERVICES.iter().any(|folder| service_in(&root.join(folder)).is_some())
+}
+
+/// Returns the command that keeps k3s from starting at boot, if it does.
+pub(crate) fn disable_command(root: &Path) -> Option<String> {
+    ENABLED.iter().find_map(|(folder, command)| Some(format!("{command} {}", service_in(&root.join(folder))?)))
+}
+
+/// Returns the name of a service in `folder` that runs a server or an agent of k3s.
+fn service_in(folder: &Path) -> Option<String> {
+    folder.read_dir().ok()?.flatten().find_map(|entry| {
+        let file = entry.file_name().into_string().ok()?;
+        let name =
+            Some(file.trim_end_matches(".service")).filter(|name| name.starts_with("k3s") && !name.contains('.'))?;
+        let definition = fs::read_to_string(entry.path()).ok()?;
+        let mut words = definition.split(|c: char| c.is_whitespace() || "\"'=".contains(c));
+        words.any(|word| matches!(word, "server" | "agent")).then(|| name.to_owned())
+    })
 }
 
 /// Copies the files besides [`CONFIG`], whose settings are among the installed ones.
@@ -60,6 +95,30 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn k3s_is_in_use_from_its_first_start_until_it_is_uninstalled() {
+        for (files, is_used, disable) in [
+            ("etc/rancher/k3s/config.yaml etc/systemd/system/k3s.service", false, None),
+            ("etc/rancher/node/password etc/systemd/system/k3s.service.env", false, None),
+            ("etc/rancher/node/password etc/systemd/system/k3s-agent.service", true, None),
+            ("var/lib/rancher/k3s/agent/kubelet.kubeconfig", true, None),
+            ("etc/systemd/system/multi-user.target.wants/k3s-edge.service", false, Some("systemctl disable k3s-edge")),
+            ("etc/systemd/system/multi-user.target.wants/k3s-backup.service", false, None),
+            ("etc/runlevels/default/k3s", false, Some("rc-update delete k3s")),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            for file in files.split(' ') {
+                let text = if file.contains("backup") { "k3s etcd-snapshot save" } else { "k3s \\\n\tserver" };
+                file_util::atomic_file::write_private(&root.path().join(file), text).unwrap();
+            }
+            assert_eq!(
+                (is_in_use(root.path()), disable_command(root.path()).as_deref()),
+                (is_used, disable),
+                "{files}"
+            );
+        }
+    }
 
     #[test]
     fn folders_are_copied_with_their_subfolders_and_replace_no_file() {

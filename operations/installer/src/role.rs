@@ -29,6 +29,11 @@ pub struct Node {
 }
 
 impl Role {
+    /// Returns the name of the machine's Node and of its member of the store.
+    pub(crate) fn name(&self) -> anyhow::Result<String> {
+        self.node_name.clone().map_or_else(machine::node_name, Ok)
+    }
+
     pub fn pre_shared_token(&self) -> Option<PreSharedToken> {
         self.token.as_ref()?.parse().ok()
     }

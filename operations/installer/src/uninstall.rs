@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use file_util::atomic_file;
 use machine::data_disk::{DataDisk, Missing};
 use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
+use masters::data_dir::DATA_DIR;
 
 use crate::{halt, purge};
 
@@ -22,6 +23,9 @@ pub async fn run(purge: bool) -> Result<()> {
     let services: Vec<_> = Service::configured().collect();
     if services.is_empty() {
         println!("No Xebec service is installed on this machine.");
+        if purge {
+            purge_remains(Path::new(DATA_DIR)).await?;
+        }
     }
     for service in services {
         remove(service, purge).await?;
@@ -29,9 +33,21 @@ pub async fn run(purge: bool) -> Result<()> {
     Ok(())
 }
 
+/// Deletes the data that has outlived its configuration, as after `apt-get purge`. The next installation would bring that cluster back.
+async fn purge_remains(data_dir: &Path) -> Result<()> {
+    if Service::ALL.iter().any(|service| data_dir.join(service.role).exists()) {
+        halt::run(data_dir, true).await?;
+        kubeconfig::root::remove(&ClusterAccess::at(data_dir).path())?;
+        let _ = std::fs::remove_dir(data_dir);
+        println!("The data in {} was removed.", data_dir.display());
+    }
+    Ok(())
+}
+
 async fn remove(service: Service, purge: bool) -> Result<()> {
     let (name, config) = (service.name(), service.config_file());
-    let data_dir = service.data_dir()?;
+    // A mistake in the configuration must not keep the service on the machine.
+    let data_dir = service.data_dir().or_else(|error| service.recorded_data_dir().ok_or(error))?;
     let init = service.init();
     if purge && let Err(missing) = DataDisk::new(service, Some(&config), &data_dir).check() {
         if let Missing::Elsewhere { former, .. } = &missing {
@@ -55,6 +71,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         files.extend([
             service.data_dir_record(),
             service.environment_file(),
+            service.sources_file(),
             config,
             SHARED.into(),
             service::OFFLINE_KEY.into(),

@@ -1,15 +1,12 @@
 //! Checks that the kernel accepts the rules and devices of this node's network, and that the cluster's addresses are free on this machine.
 
-use cluster_settings::{ClusterSettings, Values};
 use node::PreflightFailure;
 use node_network::Preflight;
 
 use super::Options;
 
 pub async fn check(options: &Options) -> Vec<PreflightFailure> {
-    let defaults = || ClusterSettings::new(&Values::new(), options.address_search.is_ipv6).ok();
-    let settings = options.settings.clone().or_else(defaults);
-    let Some((node, settings)) = options.role.node.as_ref().zip(settings) else {
+    let Some((node, settings)) = options.role.node.as_ref().zip(options.expected_settings()) else {
         return Vec::new();
     };
     let preflight = Preflight {

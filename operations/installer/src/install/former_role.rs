@@ -2,17 +2,22 @@
 //! cluster has nothing to lose, so any role replaces it.
 
 use std::fs;
+use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use file_util::atomic_file;
 use machine::service::Service;
 
-use super::Options;
-use crate::check;
+use super::undo::Before;
+use super::{Options, start};
+use crate::{Role, check, membership};
 
 /// The installed service of another role than the one that is being installed.
-#[derive(Clone, Copy)]
-pub struct FormerRole(Service);
+pub struct FormerRole {
+    service: Service,
+    /// What `DATA_DIR/server` held before this installation.
+    files_of_server: Vec<PathBuf>,
+}
 
 impl FormerRole {
     /// Returns the service that this installation replaces, if any. Fails if the machine cannot change to the new role.
@@ -21,8 +26,9 @@ impl FormerRole {
         let Some(former) = Service::configured().find(|other| *other != role.service) else {
             return Ok(None);
         };
+        let found = Some(Self { service: former, files_of_server: files_of_server(role) });
         if !former.has_joined() {
-            return Ok(Some(Self(former)));
+            return Ok(found);
         }
         if former != Service::AGENT || role.service != Service::SERVER {
             bail!("nothing was installed: {}", rejection(former, role.service));
@@ -43,43 +49,75 @@ impl FormerRole {
                 "{prefix} must reach {url}: correct --join, or start that master"
             );
         }
-        Ok(Some(Self(former)))
+        Ok(found)
     }
 
     /// Stops and disables the former service, which leaves its containers running. A node passes its environment on to the master.
-    pub fn stop(self, successor: Service) -> Result<()> {
-        if self.0.has_joined()
+    pub fn stop(&self, successor: Service) -> Result<()> {
+        if self.service.has_joined()
             && !successor.environment_file().exists()
-            && let Ok(variables) = fs::read(self.0.environment_file())
+            && let Ok(variables) = fs::read(self.service.environment_file())
         {
             atomic_file::write_private(&successor.environment_file(), variables)?;
         }
-        self.0.init().uninstall()
+        self.service.init().uninstall()
     }
 
     /// Removes the former service's files, and keeps its configuration as the previous one.
-    pub fn forget(self) -> Result<()> {
-        atomic_file::remove(&self.0.environment_file())?;
-        atomic_file::remove(&self.0.data_dir_record())?;
-        Ok(fs::rename(self.0.config_file(), self.0.previous_config_file())?)
+    pub fn forget(&self) -> Result<()> {
+        atomic_file::remove(&self.service.environment_file())?;
+        atomic_file::remove(&self.service.data_dir_record())?;
+        atomic_file::remove(&self.service.sources_file())?;
+        Ok(fs::rename(self.service.config_file(), self.service.previous_config_file())?)
     }
 
-    /// Ends a change of role whose new service did not start. A node that has not joined as a master becomes a node again, and the result
-    /// is then true. `program` is the path of the installed binary.
-    pub fn end_after_failure(self, args: &Options, program: &str) -> Result<bool> {
-        let successor = args.role.service;
-        if !self.0.has_joined() || args.role.has_begun() {
+    /// Ends a change of role that has failed. A node that has gained no vote becomes a node again. `program` is the path of the installed
+    /// binary. Returns the sentence that tells the operator in which state the machine is.
+    pub async fn undo(&self, role: &Role, before: &Before, program: &str) -> Result<String> {
+        if !self.service.has_joined() {
             self.forget()?;
-            return Ok(false);
+            return Ok(super::undo::STAYS_INSTALLED.to_owned());
         }
-        successor.init().uninstall()?;
-        successor.set_token(None)?;
-        atomic_file::remove(&successor.config_file())?;
-        super::install_unit(self.0, program, &args.role)?;
-        self.0.init().enable()?;
-        self.0.init().restart()?;
-        Ok(true)
+        if let Err(why) = self.give_up_membership(role).await {
+            self.forget()?;
+            return Ok(format!("This machine stays a master: {why:#}."));
+        }
+        role.service.init().uninstall()?;
+        // They include the keys of the cluster.
+        for file in files_of_server(role).iter().filter(|file| !self.files_of_server.contains(file)) {
+            let removed = if file.is_dir() { fs::remove_dir_all(file) } else { fs::remove_file(file) };
+            removed.with_context(|| format!("cannot delete {}", file.display()))?;
+        }
+        let _ = fs::remove_dir(role.data_dir.join("server"));
+        before.restore_files()?;
+        role.service.set_token(None)?;
+        atomic_file::remove(&role.service.config_file())?;
+        super::install_unit(self.service, program, role)?;
+        self.service.init().enable()?;
+        start(self.service).await?;
+        Ok("This machine is a node again.".to_owned())
     }
+
+    /// Makes sure that the cluster does not count on the new master, and that its datastore holds nothing from before this installation.
+    async fn give_up_membership(&self, role: &Role) -> Result<()> {
+        let (init, store) = (role.service.init(), role.data_dir.join(role.service.marker()));
+        ensure!(!self.files_of_server.contains(&store), "its datastore is older than this command");
+        if !role.has_begun() {
+            // It fails if the service was never defined.
+            let _ = init.stop();
+            if !role.has_begun() {
+                // Otherwise the leader removes a member that was added and has never started, after a few minutes.
+                let _ = membership::withdraw(role).await;
+                return Ok(());
+            }
+            init.restart()?;
+        }
+        membership::withdraw(role).await.context("it cannot leave the cluster")
+    }
+}
+
+fn files_of_server(role: &Role) -> Vec<PathBuf> {
+    role.data_dir.join("server").read_dir().into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
 /// Explains why a machine that has joined as `installed` cannot be installed as `asked`.

@@ -8,14 +8,20 @@ use admin::cluster::ClusterAccess;
 use admin::{poll, status};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_settings::NetworkBackend;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
 use machine::health_socket;
 use machine::service::{Service, State};
 
+use super::node_checks::Goal;
+use super::say;
 use crate::{Role, check, membership};
 
 /// The agent's health check that fails while the cluster does not accept its certificate.
 const CERTIFICATES_CHECK: &str = "certificates";
 const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a node's checks must keep passing. Most of them pass until their part has tried to work.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long a service that has started is given to pass its health checks.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
@@ -42,7 +48,7 @@ impl Progress {
         self.next = Instant::now() + PROGRESS_PERIOD;
         for problem in status::local_problems(&self.cluster).await {
             if self.shown.insert(problem.clone()) {
-                println!("Waiting: {problem}");
+                say(format_args!("Waiting: {problem}"));
             }
         }
     }
@@ -52,8 +58,8 @@ impl Progress {
 pub async fn start(service: Service) -> Result<()> {
     let (name, init) = (service.name(), service.init());
     let (before, _) = init.state()?;
-    println!("Starting {name}.");
     init.restart()?;
+    say(format_args!("Starting {name}."));
     let mut progress = Progress::new(&service.data_dir()?);
     let is_ready = poll::every(STATE_POLL, START_TIMEOUT, async || {
         let (invocation, state) = init.state()?;
@@ -83,11 +89,13 @@ pub async fn must_join_again(role: &Role) -> bool {
         return false;
     }
     let problems = health_socket::ask(&role.data_dir).await.and_then(|report| report.node).unwrap_or_default();
-    problems.iter().any(|problem| problem.check == CERTIFICATES_CHECK) || membership::is_of_other_cluster(role).await
+    problems.iter().any(|problem| problem.check == CERTIFICATES_CHECK)
+        || membership::former_name(role).is_some()
+        || membership::is_of_other_cluster(role).await
 }
 
-/// Fails unless the service that has started uses the installed settings, and is in the cluster that they name. Returns the sentence that
-/// tells the operator what was observed.
+/// Fails unless the service that has started uses the installed settings, is in the cluster that they name, and has a node that works.
+/// Returns the sentence that tells the operator what was observed.
 pub async fn outcome(role: &Role) -> Result<String> {
     let service = role.service;
     let (name, status_command) = (service.name(), service.init().command("status"));
@@ -104,9 +112,7 @@ pub async fn outcome(role: &Role) -> Result<String> {
         Service::WITNESS => witness(role).await?,
         _ => agent(role).await?,
     };
-    for problem in lasting_problems(&ClusterAccess::at(&role.data_dir)).await {
-        println!("Not healthy yet: {problem}");
-    }
+    show_problems(&role.data_dir).await;
     Ok(sentence)
 }
 
@@ -120,19 +126,26 @@ async fn wait_for_settings(data_dir: &Path) -> Result<String> {
 
 async fn agent(role: &Role) -> Result<String> {
     let url = role.master.as_deref().context("a node needs --server")?;
-    if !check::master_responds(url).await {
+    let responds = check::master_responds(url).await;
+    let has_stayed = if responds {
+        membership::is_of_other_cluster(role).await
+    } else {
+        membership::has_token_of_other_cluster(role)
+    };
+    ensure!(!has_stayed, "this node has not joined the cluster at {url}: see `{}`", role.service.init().log_hint());
+    if !responds {
+        settle(role, async || check_node(role, true).await).await?;
         return Ok(format!(
             "This node runs, but {url} does not respond; `xebec status` shows whether it reaches a master."
         ));
     }
-    let name = role.node_name.clone().map_or_else(machine::node_name, Ok)?;
-    let mut progress = Progress::new(&role.data_dir);
-    let found = poll::until(START_TIMEOUT, async || {
-        progress.show().await;
-        membership::find_own_node(&role.data_dir, url, &name).await
-    });
-    found.await.with_context(|| format!("this node is not in the cluster at {url} (`xebec status` shows why)"))?;
-    Ok("This node has joined; `kubectl get nodes` shows it.".to_owned())
+    let name = role.name()?;
+    let read = async || membership::find_own_node(&role.data_dir, url, &name).await;
+    Ok(if wait_for_node(role, read).await? {
+        "This node has joined; `kubectl get nodes` shows it.".to_owned()
+    } else {
+        "This node has joined, and needs a CNI provider to become Ready.".to_owned()
+    })
 }
 
 /// A witness does not know the cluster's CA, so only its quorum shows that its cluster still exists and counts it as a member.
@@ -160,44 +173,77 @@ async fn master(role: &Role) -> Result<String> {
         !membership::is_of_other_cluster(role).await,
         "this master runs, but in another cluster than the one that --join names: `xebec check` shows what to do"
     );
-    // With another CNI provider, the node becomes Ready only once that is installed.
-    let settings = masters::settings::saved(&role.data_dir);
-    let needs_provider = settings.is_some_and(|settings| settings.backend == NetworkBackend::None);
-    if role.node.is_some() && !wait_for_own_node(role, needs_provider).await? {
-        return Ok("This master is ready. Its node needs a CNI provider to become Ready.".to_owned());
+    if role.node.is_some() {
+        let (name, nodes) = (role.name()?, Api::<Node>::all(ClusterAccess::at(&role.data_dir).client().await?));
+        say(format_args!("The API is ready; waiting for the node {name}."));
+        if !wait_for_node(role, async || Ok(nodes.get(&name).await?)).await? {
+            return Ok("This master is ready. Its node needs a CNI provider to become Ready.".to_owned());
+        }
     }
     Ok(super::MASTER_IS_READY.to_owned())
 }
 
-/// Waits until this master's Node is Ready, or only until it exists if it `needs_provider`. Returns whether it is Ready.
-async fn wait_for_own_node(role: &Role, needs_provider: bool) -> Result<bool> {
-    let name = role.node_name.clone().map_or_else(machine::node_name, Ok)?;
-    let client = ClusterAccess::at(&role.data_dir).client().await?;
-    println!("The API is ready; waiting for the node {name}.");
-    let mut progress = Progress::new(&role.data_dir);
-    poll::until(START_TIMEOUT, async || {
-        progress.show().await;
-        let nodes = status::nodes(&client).await?;
-        let own = nodes.iter().find(|node| node.metadata.name.as_ref() == Some(&name));
-        let own = own.with_context(|| format!("the node {name} has not registered: `xebec status` shows why"))?;
-        let is_ready = corev1_helpers::is_node_ready(own);
-        ensure!(is_ready || needs_provider, "the node {name} is not Ready: `xebec status` shows why");
+/// Waits until this machine's node passes its checks, and the Node that `read` gets from the cluster is Ready. Returns false if it is
+/// not, but a CNI provider is still to come.
+async fn wait_for_node(role: &Role, read: impl AsyncFn() -> Result<Node>) -> Result<bool> {
+    settle(role, async || {
+        let goal = check_node(role, false).await?;
+        let is_ready = corev1_helpers::is_node_ready(&read().await.context("its Node cannot be read")?);
+        ensure!(is_ready || goal < Goal::Ready, "its Node is not Ready: `xebec status` shows why");
         Ok(is_ready)
     })
     .await
 }
 
-/// Waits until this machine's health checks pass, and returns the problems that remain after [`HEALTH_TIMEOUT`]. They do not fail the
-/// installation, because some last until a later step, such as the installation of a network plugin.
-async fn lasting_problems(cluster: &ClusterAccess) -> Vec<String> {
-    let mut problems = Vec::new();
+fn needs_provider(role: &Role) -> bool {
+    let settings = match role.service {
+        Service::SERVER => masters::settings::saved(&role.data_dir),
+        _ => node::saved_settings(&role.data_dir.join("agent")),
+    };
+    settings.is_some_and(|settings| settings.backend == NetworkBackend::None)
+        || role.node.as_ref().is_some_and(|node| node.kubelet.container_runtime_endpoint.is_some())
+}
+
+/// Returns whether this machine's node reports problems that would fail an installation.
+pub async fn has_failing_node(role: &Role) -> bool {
+    let report = health_socket::ask(&role.data_dir).await;
+    report.is_some_and(|report| !Goal::of(&report, needs_provider(role), true).missed_by(&report).is_empty())
+}
+
+/// Returns the goal that this machine's node has reached, or fails with the problems that keep it from that.
+async fn check_node(role: &Role, may_lack_master: bool) -> Result<Goal> {
+    let report = health_socket::ask(&role.data_dir).await.context("its service does not respond")?;
+    ensure!(report.node.is_some(), "its service runs no node");
+    // A new node learns the cluster's settings only as it starts.
+    let goal = Goal::of(&report, needs_provider(role), may_lack_master);
+    let problems = Vec::from_iter(goal.missed_by(&report).into_iter().map(ToString::to_string));
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(goal)
+}
+
+/// Waits until `attempt` succeeds twice, [`SETTLE_TIME`] apart.
+async fn settle<T>(role: &Role, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let mut progress = Progress::new(&role.data_dir);
+    let settled = poll::until(START_TIMEOUT, async || {
+        progress.show().await;
+        attempt().await?;
+        tokio::time::sleep(SETTLE_TIME).await;
+        attempt().await
+    });
+    settled.await.context("this node does not work")
+}
+
+/// Waits until all of this machine's health checks pass, and prints the problems that remain after [`HEALTH_TIMEOUT`]. They do not fail
+/// the installation, because they may last until a later step, or have their cause on another machine.
+pub async fn show_problems(data_dir: &Path) {
+    let (cluster, mut problems) = (ClusterAccess::at(data_dir), Vec::new());
     let healthy = poll::until(HEALTH_TIMEOUT, async || {
-        problems = status::local_problems(cluster).await;
+        problems = status::local_problems(&cluster).await;
         ensure!(problems.is_empty());
         Ok(())
     });
     let _ = healthy.await;
-    problems
+    problems.iter().for_each(|problem| say(format_args!("Not healthy yet: {problem}")));
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod again;
 mod cgroups;
+mod changes;
 mod procedures;
 mod provisioning;
 mod rpm;

@@ -61,6 +61,50 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
 }
 
 #[test]
+fn setting_that_leaves_its_file_is_removed_unless_it_is_the_clusters_or_from_elsewhere() -> Result<()> {
+    let network = Network::new()?;
+    let machine = boot(&network, 1)?;
+    let install =
+        |file: &str, text: &str| machine.run(&format!("echo '{text}' >{file}; {INSTALL} --config {file} 2>&1"));
+    let has = |text: &str| machine.run(&format!("grep -q '{text}' /etc/xebec/server.yaml")).is_ok();
+    let full = "{kube-apiserver-arg: [token-auth-file=/root/tokens, request-timeout=90s], cluster-cidr: 10.52.0.0/16}";
+    let short = "kube-apiserver-arg: [request-timeout=90s]";
+    machine.run("echo secret,user,1 >tokens")?;
+    install("base.yaml", full)?;
+    install("more.yaml", "tls-san: [more.example]")?;
+    ensure!(has("token-auth-file"));
+    let printed = install("base.yaml", short)?;
+    contains(&printed, "These settings have changed: token-auth-file.")?;
+    contains(&printed, "server.yaml: cluster-cidr")?;
+    ensure!(!has("token-auth-file") && has("90s") && has("10.52.0.0") && has("more.example"));
+
+    // A change that is undone is tried again by the next call.
+    install("base.yaml", full)?;
+    machine.fail(&format!(
+        "echo '{short}' >base.yaml; {INSTALL} --config base.yaml --skip-checks --cluster-domain other"
+    ))?;
+    ensure!(has("token-auth-file"));
+    contains(&install("base.yaml", short)?, "changed: token-auth-file.")?;
+
+    // Version 0.6 has kept no record.
+    install("base.yaml", full)?;
+    machine.run("rm /etc/xebec/server.sources.json")?;
+    contains(&install("base.yaml", short)?, "server.yaml: token-auth-file")?;
+    ensure!(has("token-auth-file"));
+
+    let printed = machine.run(&format!("{INSTALL} --agent-token fedcba9876543210fedcba9876543210"))?;
+    contains(&printed, "--token has no effect; `xebec token rotate`")?;
+    contains(&printed, "--agent-token has no effect; `xebec token rotate --agent`")?;
+    let printed = machine.run("SUDO_UID=1000 xebec install server")?;
+    ensure!(printed.contains("sudo kubectl get nodes") && !printed.contains("no effect"), "{printed}");
+    let s3 = "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b xebec install server --etcd-s3 --etcd-s3-bucket b";
+    contains(&machine.fail(s3)?, "does not get AWS_ACCESS_KEY_ID from this shell")?;
+
+    machine.run("echo 'disable-agent: true' >>/etc/xebec/server.yaml; xebec uninstall")?;
+    machine.run("rm -r /etc/xebec; xebec uninstall --purge; test ! -e /var/lib/xebec").map(drop)
+}
+
+#[test]
 fn folders_of_other_programs_in_the_data_directory_are_reported_and_not_purged() -> Result<()> {
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
@@ -93,7 +137,7 @@ fn only_the_first_installation_reads_the_files_for_k3s_and_status_shows_why_the_
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
     machine.run(
-        "mkdir -p /etc/rancher/k3s /var/lib/rancher/k3s/server/manifests
+        "mkdir -p /etc/rancher/node /etc/rancher/k3s /var/lib/rancher/k3s/server/manifests
         install -D /dev/null /var/lib/rancher/k3s/server/static/charts/shop.tgz
         echo 'cluster-cidr: 10.52.0.0/16' >/etc/rancher/k3s/config.yaml
         echo '{apiVersion: v1, kind: Namespace, metadata: {name: shop}}' >/var/lib/rancher/k3s/server/manifests/shop.yaml",

@@ -1,0 +1,109 @@
+//! Tests that `xebec install` changes a machine that runs pods completely or not at all: its settings, role, name and cluster.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use tempfile::TempDir;
+use tests::{FreshMachine, Network, binary, contains};
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+/// A script after which this machine cannot connect to the peer port of any other.
+const CLOSE_PEER_PORT: &str = "nft 'add table inet own; add chain inet own out { type filter hook output priority 0; }
+add rule inet own out tcp dport 2380 drop'";
+/// A script that leaves what a stopped k3s does.
+const STOPPED_K3S: &str = r"
+printf '[Service]\nExecStart=k3s server\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/k3s.service
+systemctl enable k3s; ip link add cni0 type bridge; ip address add 10.42.0.1/24 dev cni0; ip link set cni0 up
+";
+
+/// Returns a folder that adds Xebec to a machine's `/usr`.
+fn programs() -> Result<TempDir> {
+    let usr = tempfile::tempdir()?;
+    fs::create_dir_all(usr.path().join("local/bin"))?;
+    fs::copy(binary()?, usr.path().join("local/bin/xebec"))?;
+    Ok(usr)
+}
+
+fn url(master: &FreshMachine) -> String {
+    format!("https://{}:6443", master.host.address)
+}
+
+/// Returns a script that runs `command`, and stops it once it has printed `text`, as an operator would who has seen enough.
+fn interrupted(command: &str, text: &str) -> String {
+    format!(
+        "{command} >said 2>&1 &
+        until grep -q '{text}' said || ! kill -0 $!; do sleep 0.2; done
+        kill -HUP $! || true; status=0; wait $! || status=$?; cat said; exit $status"
+    )
+}
+
+#[test]
+fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> {
+    let (network, usr) = (Network::new()?, programs()?);
+    let boot = |last, name| FreshMachine::boot_with_runtime(usr.path(), network.host(last)?, name);
+    let (master, node) = (boot(11, "master-1")?, boot(21, "node-1")?);
+    master.run(&format!("xebec install server --disable-agent --token {TOKEN}"))?;
+    let join = format!("xebec install agent --server {} --token {TOKEN}", url(&master));
+    node.run(STOPPED_K3S)?;
+    let printed = node.fail(&join)?;
+    ensure!(printed.matches("fix:").count() == 1 && printed.contains("`systemctl disable k3s`, reboot"), "{printed}");
+    contains(&node.fail(&format!("systemctl disable k3s; {join}"))?, "the bridge cni0")?;
+    node.run("ip link delete cni0")?;
+    contains(&node.fail(&format!("{join} --node-ip 192.0.2.99"))?, "does not have 192.0.2.99")?;
+    contains(&node.run(&join)?, "This node has joined")?;
+
+    let files = "cd /etc/xebec; grep -r . | sort";
+    let before = node.run(files)?;
+    let printed = node.fail(&interrupted(&format!("{join} --snapshotter stargz"), "Waiting: .*runtime"))?;
+    contains(&printed, "The previous configuration was restored")?;
+    ensure!(node.run(files)? == before);
+    contains(&node.run(&join)?, "--token has no effect")?;
+
+    master.run(CLOSE_PEER_PORT)?;
+    let promote = format!("xebec install server --token {TOKEN}");
+    contains(&node.fail(&interrupted(&promote, "no leader has reached it"))?, "This machine is a node again")?;
+    ensure!(node.run(files)? == before);
+    node.run("test ! -e /var/lib/xebec/server; xebec install agent")?;
+    ensure!(master.run("xebec member list")?.matches(":2380").count() == 1);
+
+    // The cluster keeps a setting that it did not get from the flag that is undone.
+    master.run("xebec cluster settings --set network-backend=vxlan")?;
+    let change = "xebec install server --disable-agent=false --network-backend vxlan --snapshotter stargz";
+    contains(&master.fail(&interrupted(change, "The API is ready"))?, "The previous configuration was restored")?;
+    master.run("xebec cluster settings | grep 'network-backend *vxlan'")?;
+
+    // A master that votes is never undone, even if its node fails.
+    master.run("nft delete table inet own")?;
+    let printed = node.fail(&interrupted(&format!("{promote} --snapshotter stargz"), "The API is ready"))?;
+    contains(&printed, "This machine stays a master")?;
+    contains(&master.run("xebec member list")?, " voter ")
+}
+
+#[test]
+fn node_takes_another_cluster_or_name_at_once_or_stays_as_it_is() -> Result<()> {
+    let (network, usr) = (Network::new()?, programs()?);
+    let boot = |last, name| FreshMachine::boot_with_runtime(usr.path(), network.host(last)?, name);
+    let [old, new] = [boot(11, "old")?, boot(12, "new")?];
+    let node = boot(21, "node-1")?;
+    for master in [&old, &new] {
+        master.run(&format!("xebec install server --disable-agent --token {TOKEN}"))?;
+    }
+    node.run(&format!("xebec install agent --server {} --token {TOKEN}", url(&old)))?;
+    let token = new.run("xebec token create")?;
+    let go = format!("xebec install agent --server {} --token {}", url(&new), token.trim());
+
+    new.run("systemctl stop xebec-server")?;
+    contains(&node.fail(&go)?, "nothing was installed")?;
+    contains(&node.fail(&format!("{go} --skip-checks"))?, "The previous configuration was restored")?;
+    node.run("! grep -ra K10 /etc/xebec /proc/$(systemctl show --value --property MainPID xebec-agent)/environ")?;
+    new.run("systemctl start xebec-server")?;
+    let shared = format!("xebec install agent --server {} --token {TOKEN} --node-name other --skip-checks", url(&new));
+    contains(&node.fail(&shared)?, "The previous configuration was restored")?;
+
+    contains(&node.run(&go)?, "This node has joined")?;
+    node.run(&format!("! grep {} /var/lib/xebec/agent/pki/servers", old.host.address))?;
+    contains(&node.fail("xebec install agent --node-name node-2")?, "add --node-name node-1")?;
+    contains(&node.fail(&format!("hostname node-2; xebec install agent --token {TOKEN}"))?, "add --node-name node-1")?;
+    contains(&node.run(&format!("xebec install agent --node-name node-2 --token {TOKEN}"))?, "This node has joined")?;
+    contains(&new.run("xebec status || true")?, "node-2")
+}
