@@ -134,13 +134,13 @@ mod tests {
     fn values_are_left_out_of_one_layer_only_where_they_are_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let files = ["installed.yaml", "named.yaml"].map(|name| folder.path().join(name));
-        std::fs::write(&files[0], "{a: 1, edited: 2, list: [x, y], short: [x], shared: s}").unwrap();
+        std::fs::write(&files[0], "{a: 1, edited: 2, list: [x, z], short: [x], shared: s}").unwrap();
         std::fs::write(&files[1], "{shared: s}").unwrap();
         let values = serde_json::json!({"a": "1", "edited": "1", "list": ["x"], "short": ["x"], "shared": "s"});
         let layers =
             Configuration::LayersWithout { files: &files, from: &files[0], values: values.as_object().unwrap() };
         let flags = Vec::from_iter(layers.flags(&Flags(Vec::new())).unwrap().into_iter().flat_map(|(_, flags)| flags));
-        assert_eq!(flags, ["--edited=2", "--list=y", "--shared=s"]);
+        assert_eq!(flags, ["--edited=2", "--list=z", "--shared=s"]);
     }
 
     #[test]

@@ -15,6 +15,8 @@ use super::{cluster_flags, observe, start};
 use crate::{Role, membership};
 
 pub const STAYS_INSTALLED: &str = "The service stays installed: correct the cause, and run this command again.";
+/// The file in which a node remembers its `--snapshotter`, so that the flag still counts once it is gone.
+const SNAPSHOTTER: &str = "agent/containerd/root/xebec-snapshotter";
 
 /// What ties a data directory to a cluster.
 #[derive(Debug, PartialEq)]
@@ -106,6 +108,7 @@ impl Before {
             service.sources_file(),
             service.environment_file(),
             service.data_dir_record(),
+            role.data_dir.join(SNAPSHOTTER),
         ];
         let other_files = others.into_iter().chain(init.mounts_file()).map(SavedFile::read).collect::<Result<_>>()?;
         let (invocation, state) = init.state()?;
