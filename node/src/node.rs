@@ -15,4 +15,5 @@ mod status;
 pub(crate) use disk::probe_disk;
 pub(crate) use heartbeat::Heartbeat;
 pub(crate) use lease::LeaseHolder;
+pub use readiness::{NETWORK_CHECKS, RUNTIME_CHECKS};
 pub(crate) use registration::Registrar;

@@ -5,13 +5,10 @@ use std::time::{Duration, Instant};
 use health::Problem;
 use node_server::healthz::STARTUP;
 
-/// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable.
-const REQUIRED_CHECKS: &[&str] = &[
-    STARTUP,
-    "runtime",
-    "runtime-containers",
-    "runtime-images",
-    "runtime-pleg",
+/// The health checks of the container runtime. With those of the network and of the startup, they must pass for the node to be Ready.
+pub const RUNTIME_CHECKS: &[&str] = &["runtime", "runtime-containers", "runtime-images", "runtime-pleg", "pod-cgroups"];
+/// The health checks of the pod network on this machine. Those that depend on other machines, such as `peer-routes`, are not among them.
+pub const NETWORK_CHECKS: &[&str] = &[
     "pod-network",
     "pod-network-cidr",
     "pod-network-task",
@@ -39,7 +36,7 @@ pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
 }
 
 pub(super) fn affects_readiness(problem: &Problem) -> bool {
-    REQUIRED_CHECKS.contains(&problem.check.as_str())
+    [&[STARTUP], RUNTIME_CHECKS, NETWORK_CHECKS].iter().any(|checks| checks.contains(&problem.check.as_str()))
 }
 
 /// Tracks since when the node's health checks have been failing, in order to delay the change from Ready to NotReady by a grace period.

@@ -2,27 +2,14 @@
 
 use health::Problem;
 use machine::health_socket::Report;
+use node::{NETWORK_CHECKS, RUNTIME_CHECKS};
 
 /// The check that fails while the node reaches no master.
 const API: &str = "api-server";
 /// A master's check that fails while its agent does not run.
 const AGENT: &str = "node-agent";
-/// The checks that a node passes by itself.
-const RUNTIME: [&str; 5] = ["runtime", "runtime-containers", "runtime-images", "runtime-pleg", "pod-cgroups"];
-/// The checks that also need a master.
+/// The checks that need a master, besides the runtime.
 const REGISTRATION: [&str; 2] = ["startup", "node"];
-/// The checks of the pod network on this machine. Those that depend on other machines, such as `peer-routes`, are not among them.
-const NETWORK: [&str; 9] = [
-    "pod-network",
-    "pod-network-cidr",
-    "pod-network-task",
-    "routes",
-    "routes-task",
-    "proxy",
-    "proxy-task",
-    "dns",
-    "dns-task",
-];
 
 /// How far a node can get without a later step of the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +35,8 @@ impl Goal {
 
     /// Returns the problems that keep the node from this goal.
     pub fn missed_by(self, report: &Report) -> Vec<&Problem> {
-        let stages = [(Self::Runtime, &RUNTIME[..]), (Self::Registered, &REGISTRATION), (Self::Ready, &NETWORK)];
+        let stages =
+            [(Self::Runtime, RUNTIME_CHECKS), (Self::Registered, &REGISTRATION), (Self::Ready, NETWORK_CHECKS)];
         let counts = |check: &str| stages.iter().any(|(stage, checks)| *stage <= self && checks.contains(&check));
         let of_master = report.master.iter().flatten().filter(|problem| problem.check == AGENT);
         of_master.chain(report.node.iter().flatten().filter(|problem| counts(&problem.check))).collect()
