@@ -28,9 +28,9 @@ struct Scope {
 
 /// Longer histories matter for the order of events, and every second for the margins.
 const SCOPES: [Scope; 4] = [
-    Scope { events: 5, period: 32, runtime_hangs: true, is_patient: false },
-    Scope { events: 4, period: 16, runtime_hangs: false, is_patient: false },
-    Scope { events: 3, period: 12, runtime_hangs: true, is_patient: true },
+    Scope { events: 7, period: 16, runtime_hangs: true, is_patient: false },
+    Scope { events: 5, period: 16, runtime_hangs: false, is_patient: false },
+    Scope { events: 4, period: 12, runtime_hangs: true, is_patient: true },
     Scope { events: 3, period: 1, runtime_hangs: true, is_patient: false },
 ];
 

@@ -85,6 +85,8 @@ struct Agent {
     /// Since the last contact, or else since the start.
     silence: u8,
     has_contact: bool,
+    /// Whether it has listed its pods, which it does after its first contact.
+    knows_pods: bool,
     knows_edit: bool,
 }
 
@@ -118,7 +120,7 @@ pub struct World {
 }
 
 const NEW_AGENT: Agent =
-    Agent { is_of_0_6: false, is_frozen: false, silence: 0, has_contact: false, knows_edit: false };
+    Agent { is_of_0_6: false, is_frozen: false, silence: 0, has_contact: false, knows_pods: false, knows_edit: false };
 
 impl World {
     /// Returns a node whose agent has just started. A pod that is not patient is as after the edit.
@@ -176,8 +178,9 @@ impl World {
                 self.fence.iter_mut().for_each(|fence| fence.agent_has_ended = true);
             }
             Event::StartAgent if self.agent.is_none() && !self.disk_is_stalled => {
-                let has_contact = omitted == Some(Omitted::LeavingTheFormerFence);
-                self.agent = Some(Agent { is_of_0_6: self.binary_is_of_0_6, has_contact, ..NEW_AGENT });
+                let knows_pods = omitted == Some(Omitted::LeavingTheFormerFence);
+                let knows_edit = self.cluster.edit_is_observed;
+                self.agent = Some(Agent { is_of_0_6: self.binary_is_of_0_6, knows_pods, knows_edit, ..NEW_AGENT });
             }
             Event::StallDisk => {
                 self.disk_is_stalled = true;
@@ -223,7 +226,7 @@ impl World {
         self.run_agent(decisions, omitted);
         self.run_fence(decisions, omitted);
         let works = self.fence.is_some_and(|fence| fence.frozen.is_none());
-        let can_replace_it = self.running_agent().is_some_and(|agent| agent.has_contact && !agent.is_of_0_6);
+        let can_replace_it = self.running_agent().is_some_and(|agent| agent.knows_pods && !agent.is_of_0_6);
         self.may_reset |= !works && !can_replace_it && self.watchdog.is_some() && !self.is_taken_over();
         self.may_run_twice |= self.has_closed && (!works || self.disk_is_stalled);
         Ok(())
@@ -266,6 +269,7 @@ impl World {
             let read = seconds(READ_MARGIN);
             (agent.silence, agent.has_contact) = (if agent.has_contact { agent.silence.min(read) } else { read }, true);
         }
+        agent.knows_pods |= agent.has_contact && link != Link::Down;
         agent.knows_edit |= is_edited && link != Link::Down;
         let agent = *agent;
         if agent.is_of_0_6 {
@@ -275,7 +279,7 @@ impl World {
             }
             return;
         }
-        if agent.has_contact {
+        if agent.knows_pods {
             self.keep_fence(agent, omitted);
         }
         if link == Link::Up {
@@ -290,9 +294,9 @@ impl World {
     /// Writes the promise or removes it, and then ends a former `xebec-fence`.
     fn register(&mut self, decisions: &Decisions, omitted: Option<Omitted>) {
         let Some(agent) = self.running_agent().copied().filter(|agent| !agent.is_of_0_6) else { return };
-        let may_promise = agent.has_contact && decisions.about(self.cluster).may_promise;
+        let may_promise = agent.knows_pods && decisions.about(self.cluster).may_promise;
         self.cluster.has_promise = may_promise || omitted == Some(Omitted::NoPromiseWhileLost);
-        if !self.cluster.has_promise && !agent.has_contact {
+        if !self.cluster.has_promise && !agent.knows_pods {
             self.dismiss_fence();
         }
     }
