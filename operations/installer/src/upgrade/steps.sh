@@ -142,7 +142,8 @@ self-fence)
         if systemd-detect-virt --quiet --container; then
             echo "it runs in a container, so its StatefulSet pods will wait if it is lost"
         elif grep -qsx 'Software Watchdog' /sys/class/watchdog/*/identity; then
-            echo "softdog is already loaded, so unload it unless Xebec has loaded it"
+            # Xebec gives it this timeout.
+            grep -qsx 7 /sys/class/watchdog/*/timeout || echo "something else has loaded softdog, so stop that and unload it"
         elif PATH=$PATH:/usr/sbin:/sbin modprobe --dry-run --quiet softdog 2>/dev/null; then
             echo "it has softdog, which must not be used by anything else"
         else

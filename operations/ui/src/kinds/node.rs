@@ -9,7 +9,7 @@ use crate::row::{Level, Row};
 
 /// Kubernetes' own Node conditions that indicate a problem when their status is `True`, each with advice on how to fix it.
 const BAD_WHEN_TRUE: [(&str, &str); 4] = [
-    ("DiskPressure", "free space on the disk of its data directory"),
+    ("DiskPressure", "free space on the disk of its data directory, or repair it if it takes no writes"),
     ("MemoryPressure", "move pods to other nodes, or limit their memory"),
     ("PIDPressure", "find the pod that starts too many processes"),
     ("NetworkUnavailable", "run `xebec status` on it"),
