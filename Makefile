@@ -1,6 +1,8 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
 .PHONY: up down ha ha-down clean-data build testbed check test test-all test-gate test-long failover test-cargo-install coverage check-costs lint setup kubectl images package release root
 SHELL = /bin/bash
+# Prerequisites run in their order: `setup` installs what the later ones need.
+.NOTPARALLEL:
 
 # sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
 CALLER_HOME := $(if $(SUDO_USER),$(shell getent passwd $(SUDO_USER) | cut -d: -f6))

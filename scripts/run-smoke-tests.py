@@ -81,6 +81,8 @@ def main() -> None:
     built, listing, slots = programs(Path(sys.argv[1])), Path(sys.argv[2]), int(sys.argv[3])
     [system] = [program for program in built if program.name == SYSTEM]
     chosen = [line for line in listing.read_text().splitlines() if line and not line.startswith("#")]
+    if not chosen:
+        sys.exit(f"error: {listing} names no test")
     if unknown := set(chosen) - set(system.ordinary_tests()):
         sys.exit(f"error: {listing} names tests that do not exist, or are marked as slow: {', '.join(sorted(unknown))}")
     others = [(program, test) for program in built if program != system for test in program.ordinary_tests()]

@@ -31,7 +31,7 @@ run_tests() { # run_tests REPORT ARGUMENT...
 # The same targets as above: nothing is compiled again.
 chosen=()
 if [ -n "$is_gate" ]; then
-    filter=$(cargo nextest list --cargo-profile quick "${TEST_TARGETS[@]}" --message-format oneline -E 'binary_id(tests::system)' |
+    filter=$(cargo nextest list --color never --cargo-profile quick "${TEST_TARGETS[@]}" --message-format oneline -E 'binary_id(tests::system)' |
         cut -d ' ' -f 2 | scripts/gate-filter.sh)
     chosen=(-E "$filter")
 fi

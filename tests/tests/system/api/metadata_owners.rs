@@ -251,7 +251,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/devices", NoMark),
     ("xebec.io/node-key", WithObject),
     ("xebec.io/node-key-signature", WithObject),
-    ("xebec.io/self-fence", By("lib/self-fence/src/promise.rs")),
+    ("xebec.io/self-fence", ByConstant("node/src/node/self_fence.rs", "ANNOTATION")),
     ("xebec.io/servicelb", NoMark),
     ("xebec.io/simulated", User),
     ("xebec.io/simulated-phase", User),
@@ -271,7 +271,7 @@ fn product() -> Vec<(String, String)> {
     let root = repository();
     let mut files = Vec::new();
     let folders = "control-plane node src operations/admin operations/flag-sources operations/import/src/migrate \
-                   operations/installer operations/machine operations/test-cluster";
+                   operations/installer operations/machine operations/test-cluster lib/self-fence";
     let mut folders = Vec::from_iter(folders.split(' ').map(|folder| root.join(folder)));
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
