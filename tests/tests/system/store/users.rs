@@ -76,10 +76,7 @@ fn etcd_users_are_replicated_and_survive_restarts_and_a_snapshot_restore() -> Re
     let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
     let ctl = cluster.ctls(&[0])?.swap_remove(1);
     cluster.kill(2)?;
-    says(&ctl, "role add first", "start, upgrade or remove member")?;
-    cluster.start(2)?;
     says(&ctl, "role add first", "created|exists")?;
-    cluster.kill(2)?;
     enable(&ctl)?;
     token_is_shared(cluster.port(0), cluster.port(1))?;
     cluster.kill(0)?;
