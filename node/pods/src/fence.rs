@@ -1,7 +1,7 @@
 //! The process `xebec-fence`, which kills the pods that should have stopped by now, and the kernel's watchdog behind it (ADR 0165).
 //!
 //! A pod's worker stops it gracefully, but may be waiting for the runtime, and the agent may be frozen or unable to start. `xebec-fence`
-//! therefore outlives the agent. This module is the agent's side: it sends one line of [`Orders`] at a time, and gets a line back, which is
+//! therefore outlives the agent. This module is the agent's side: it sends one line of orders at a time, and gets a line back, which is
 //! empty or says what is wrong.
 
 mod process;
