@@ -46,6 +46,8 @@ pub struct MemoryStore {
     pub(crate) is_stalled: Arc<AtomicBool>,
     /// Only tests set this.
     pub(crate) fails_writes: Arc<AtomicBool>,
+    /// Only tests set this. Other tasks then run before each range is read.
+    pub(crate) reads_slowly: Arc<AtomicBool>,
 }
 
 impl Default for MemoryStore {
@@ -77,6 +79,7 @@ impl MemoryStore {
             max_request_bytes,
             is_stalled: Arc::default(),
             fails_writes: Arc::default(),
+            reads_slowly: Arc::default(),
         }
     }
 
@@ -192,6 +195,9 @@ impl Store for MemoryStore {
     }
 
     async fn range(&self, range: KeyRange, limit: usize, revision: Revision) -> Result<RangeResult, StoreError> {
+        if self.reads_slowly.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
+        }
         let inner = self.inner.lock();
         if revision > inner.revision {
             return Err(StoreError::FutureRevision(revision));

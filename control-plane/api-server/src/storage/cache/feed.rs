@@ -258,13 +258,16 @@ impl Caches {
     async fn load(&self, prehistory: Revision) -> Result<Revision, StoreError> {
         let newest = self.store.read_index().await?;
         let wanted = newest.saturating_sub(prehistory).max(1);
-        let (at, mut loaded) = match self.read_all(wanted).await {
-            Err(StoreError::Compacted { compacted, .. }) => {
-                let at = compacted.clamp(wanted, newest);
-                (at, self.read_all(at).await?)
-            }
-            other => (wanted, other?),
+        let read_at = async |at| self.read_all(at).await.map(|loaded| (at, loaded));
+        let mut read = read_at(wanted).await;
+        if let Err(StoreError::Compacted { compacted, .. }) = read {
+            read = read_at(compacted.clamp(wanted, newest)).await;
+        }
+        let (at, mut loaded) = match read {
+            Err(StoreError::Compacted { .. }) => self.read_while_changing().await?,
+            read => read?,
         };
+        self.loaded.store(at, Ordering::Release);
         // A cache that was still empty may have been removed meanwhile.
         let _in_use: Vec<_> = loaded.keys().map(|prefix| self.at_prefix(prefix)).collect();
         for cache in self.all() {
@@ -277,11 +280,49 @@ impl Caches {
         Ok(at)
     }
 
+    /// Reads all objects although no revision lasts that long, as in a nearly full store. Each range is read at the newest revision, and
+    /// then corrected by the last change of each key. Returns the revision whose state that gives.
+    async fn read_while_changing(&self) -> Result<(Revision, BTreeMap<String, Objects>), StoreError> {
+        let start = self.store.read_index().await?;
+        let mut changes = self.store.watch_for_cache(KeyRange::prefix(STORAGE_ROOT.as_bytes()), start + 1).await?;
+        let (reached, mut last_changes) = (watch::Sender::new(start), BTreeMap::new());
+        let follow = async {
+            loop {
+                let batch = match changes.next().await {
+                    Ok(batch) => batch,
+                    Err(error) => return error,
+                };
+                last_changes.extend(batch.events.into_iter().map(|event| (event.key, event.current)));
+                reached.send_modify(|at| *at = batch.revision.max(*at));
+            }
+        };
+        let read = async {
+            let loaded = self.read_all(0).await?;
+            let end = self.store.read_index().await?;
+            drop(reached.subscribe().wait_for(|at| *at >= end).await);
+            Ok::<_, StoreError>(loaded)
+        };
+        let mut loaded = tokio::select! {
+            loaded = read => loaded?,
+            error = follow => return Err(error),
+        };
+        let mut budget = super::GrowthBudget::default();
+        for (key, entry) in last_changes {
+            let Some((cache, rest)) = self.owner(&key) else { continue };
+            let objects = loaded.entry(cache.prefix.clone()).or_insert_with(|| Objects::new(cache.layout));
+            match entry.and_then(|entry| cache.object(&entry, &mut budget)) {
+                Some(object) => objects.insert(&object),
+                None => objects.remove(rest),
+            };
+        }
+        let at = *reached.borrow();
+        Ok((at, loaded))
+    }
+
     /// Reads all objects at `revision`, grouped by key prefix. It first lists only the keys, so that it can then fetch the values in many
-    /// small range requests.
+    /// small range requests. With a `revision` of 0, each of those reads the newest state.
     async fn read_all(&self, revision: Revision) -> Result<BTreeMap<String, Objects>, StoreError> {
         let keys = self.store.keys(KeyRange::prefix(STORAGE_ROOT.as_bytes()), revision).await?;
-        self.loaded.store(revision, Ordering::Release);
         let mut loaded = BTreeMap::new();
         let mut rest = keys.as_slice();
         while let Some(first) = rest.first() {
@@ -424,6 +465,38 @@ mod tests {
         let put = Op::Put { key: key.to_owned().into(), value, lease: 0 };
         let txn = Txn { compares: Vec::new(), then: vec![put], otherwise: Vec::new(), fence: None };
         store.txn(txn).await.expect("written").revision
+    }
+
+    #[tokio::test]
+    async fn watch_cache_is_loaded_although_each_revision_is_compacted_before_it_has_been_read() {
+        let store = MemoryStore::default();
+        store.reads_slowly.store(true, Ordering::Relaxed);
+        let key = |kind: u64, name: &str| format!("/registry/example.com/kind{kind}/{name}");
+        for kind in 0..20 {
+            put(&store, &key(kind, "stays")).await;
+        }
+        let caches = Caches::new(Arc::new(store.clone()), &KindTable::of(Features::NEWEST));
+        let write = async {
+            for round in 0..10_000_u64 {
+                let revision = put(&store, &key(round % 21, &round.to_string())).await;
+                let earlier = round.saturating_sub(7);
+                let delete = Op::Delete { key: key(earlier % 21, &earlier.to_string()).into() };
+                store.txn(Txn { then: vec![delete], ..Txn::default() }).await.expect("deleted");
+                let _ = store.compact(revision - 8).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        let at = tokio::select! {
+            biased;
+            loaded = caches.load(0) => loaded.expect("loaded"),
+            () = write => panic!("the load has not ended"),
+        };
+        let stored = store.keys(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at).await.expect("a recent revision");
+        let cached = caches.all().into_iter().flat_map(|cache| {
+            let objects = cache.all(&Scope::everything());
+            Vec::from_iter(objects.iter().map(|object| Bytes::from(format!("{}{}", cache.prefix, object.key))))
+        });
+        assert_eq!(Vec::from_iter(cached), stored);
     }
 
     #[tokio::test]
