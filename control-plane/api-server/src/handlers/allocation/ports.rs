@@ -40,9 +40,16 @@ fn has_ports(service: &Value) -> bool {
     }
 }
 
-/// Returns whether the Service needs a health check node port, which a LoadBalancer with `externalTrafficPolicy: Local` does.
-fn wants_health_port(service: &Value) -> bool {
-    service_type(service) == "LoadBalancer" && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
+/// Returns whether the Service has yet to get the health check node port that a LoadBalancer with `externalTrafficPolicy: Local` needs.
+fn lacks_health_port(service: &Value) -> bool {
+    service_type(service) == "LoadBalancer"
+        && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
+        && service.number(&["spec", "healthCheckNodePort"]).unwrap_or(0) == 0
+}
+
+fn lacks_port(service: &Value) -> bool {
+    let mut ports = service.list(&["spec", "ports"]).iter();
+    lacks_health_port(service) || has_ports(service) && ports.any(|port| port_of(port).is_none())
 }
 
 fn port_of(port: &Value) -> Option<i64> {
@@ -60,11 +67,11 @@ pub(super) fn held(service: &Value) -> BTreeSet<i64> {
 pub(super) fn plan(core: &Core, old: Option<&Value>, new: &mut Value, extra_ops: &mut ExtraOps) -> Result<(), Status> {
     let before = old.map(held).unwrap_or_default();
     let mut after = held(new);
-    for port in after.difference(&before) {
-        check(core, new, *port)?;
-    }
     // Admission sees the chosen ports, so they must be free from the first attempt on.
-    let mut taken = if has_ports(new) || wants_health_port(new) { used(core) } else { BTreeSet::new() };
+    let mut taken = if after.is_subset(&before) && !lacks_port(new) { BTreeSet::new() } else { used(core) };
+    for port in after.difference(&before) {
+        check(core, new, *port, &taken)?;
+    }
     taken.extend(before.iter().chain(&after));
     if has_ports(new)
         && let Some(ports) = new.pointer_mut("/spec/ports").and_then(Value::as_array_mut)
@@ -87,7 +94,7 @@ pub(super) fn plan(core: &Core, old: Option<&Value>, new: &mut Value, extra_ops:
             shared.push((number, protocol, own));
         }
     }
-    if wants_health_port(new) && new.number(&["spec", "healthCheckNodePort"]).unwrap_or(0) == 0 {
+    if lacks_health_port(new) {
         let own = free(core, &mut taken)?;
         new.set(&["spec", "healthCheckNodePort"], own);
         after.insert(own);
@@ -109,7 +116,7 @@ pub(super) fn release(old: &Value, kept: &[i64], extra_ops: &mut ExtraOps) {
     extra_ops.ops.extend(gone.map(|port| Op::Delete { key: key(port) }));
 }
 
-fn check(core: &Core, service: &Value, port: i64) -> Result<(), Status> {
+fn check(core: &Core, service: &Value, port: i64, used: &BTreeSet<i64>) -> Result<(), Status> {
     let spec = FieldPath::root("spec");
     let ports = service.list(&["spec", "ports"]);
     let index = ports.iter().position(|p| port_of(p) == Some(port)).unwrap_or(0);
@@ -123,7 +130,7 @@ fn check(core: &Core, service: &Value, port: i64) -> Result<(), Status> {
             "provided port is not in the valid range. The range of valid ports is {first}-{last}"
         ));
     }
-    if used(core).contains(&port) {
+    if used.contains(&port) {
         return refused("provided port is already allocated");
     }
     Ok(())
