@@ -77,11 +77,7 @@ async fn known(cri: &Cri) -> Result<HashSet<String>, Status> {
 /// Names the processes of one pod. Returns `None` if they belong to a node in another network namespace, or have started no program.
 fn describe(proc: &Path, pod: &[u32]) -> Option<String> {
     let directory = |pid: u32| -> PathBuf { proc.join(pid.to_string()) };
-    let read = |pid: &u32| {
-        let stat = std::fs::read_to_string(directory(*pid).join("stat")).ok()?;
-        let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        Some((*pid, name.to_owned(), rest.split(' ').nth(1)?.parse::<u32>().ok()?))
-    };
+    let read = |pid: &u32| node_io::ProcessStat::read(&directory(*pid)).map(|stat| (*pid, stat.name, stat.parent));
     let programs: Vec<_> = pod.iter().filter_map(read).filter(|(_, name, _)| !name.starts_with("runc:[")).collect();
     let mut shims = programs.iter().map(|(.., parent)| *parent).filter(|parent| !pod.contains(parent));
     let is_here = shims.any(|shim| same_file(&directory(shim).join("ns/net"), &proc.join("self/ns/net")));

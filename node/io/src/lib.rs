@@ -8,6 +8,6 @@ mod program;
 pub mod subprocess;
 mod watch;
 
-pub use process::{Process, async_fd, processes, same_file};
+pub use process::{Process, ProcessStat, async_fd, processes, same_file};
 pub use program::{find_program, program_path, truncate};
 pub use watch::{WatchFailure, is_complete, retrying_object_watch, retrying_watch};

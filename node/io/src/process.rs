@@ -40,10 +40,7 @@ impl Process {
 
     /// Returns whether the process is stopped by a signal.
     pub fn is_stopped(&self) -> bool {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()));
-        let stat = stat.unwrap_or_default();
-        let state = stat.rsplit_once(") ");
-        state.is_some_and(|(_, rest)| rest.starts_with('T'))
+        ProcessStat::read(Path::new(&format!("/proc/{}", self.pid()))).is_some_and(|stat| stat.state == 'T')
     }
 
     /// Waits until the process has ended. It also reaps the process if that is a child which the agent started before it re-executed
@@ -68,6 +65,29 @@ impl Process {
             self.signal(Signal::KILL);
             self.ended().await;
         }
+    }
+}
+
+/// The first fields of a process's file `stat`.
+#[derive(Debug)]
+pub struct ProcessStat {
+    pub name: String,
+    pub state: char,
+    pub parent: u32,
+}
+
+impl ProcessStat {
+    /// Reads them from the process's directory in `/proc`. Returns `None` if the process has ended.
+    pub fn read(directory: &Path) -> Option<ProcessStat> {
+        let bytes = std::fs::read(directory.join("stat")).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
+        // The name may hold anything.
+        let (name, rest) = text.split_once('(')?.1.rsplit_once(") ")?;
+        Some(ProcessStat {
+            name: name.to_owned(),
+            state: rest.chars().next()?,
+            parent: rest.split(' ').nth(1)?.parse().ok()?,
+        })
     }
 }
 

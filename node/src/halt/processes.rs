@@ -24,7 +24,7 @@ fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
     let one = |(name, path): (String, std::path::PathBuf)| {
         let pid = name.parse().ok()?;
         let read = |file| Some(String::from_utf8_lossy(&std::fs::read(path.join(file)).ok()?).into_owned());
-        let parent = read("stat")?.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?;
+        let parent = node_io::ProcessStat::read(&path)?.parent.cast_signed();
         let line = read("cmdline")?;
         let mut words = line.split('\0').map(Path::new);
         let program = words.next()?.file_name().unwrap_or_default().to_string_lossy();

@@ -99,8 +99,7 @@ fn proc_file(pid: Pid, name: &str) -> PathBuf {
 }
 
 fn parent(pid: Pid) -> Option<Pid> {
-    let stat = std::fs::read_to_string(proc_file(pid, "stat")).ok()?;
-    Pid::from_raw(stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?)
+    Pid::from_raw(node_io::ProcessStat::read(&proc_file(pid, ""))?.parent.cast_signed())
 }
 
 /// Kills a leaked containerd shim and any `runc init` process that is waiting as its child, and removes their files.
