@@ -1,7 +1,7 @@
 //! What the parts of a self-fencing agent share: the node's last contact with a master, and the pods that it must stop without one. The
 //! rules are in the crate `self-fence` (ADR 0165). This module must not depend on how pods are stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -36,6 +36,8 @@ struct State {
     delivered: u64,
     /// Whether the Node is known to have no promise, and the agent makes none.
     is_off: bool,
+    /// The pods that a former agent's `xebec-fence` has killed, by UID.
+    killed: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -51,8 +53,9 @@ struct Tracked {
 
 impl Default for SelfFence {
     fn default() -> SelfFence {
-        let (started, pods) = (Instant::now(), BTreeMap::new());
-        SelfFence(watch::Sender::new(State { started, contact: None, pods, revision: 0, delivered: 0, is_off: false }))
+        let (started, pods, killed) = (Instant::now(), BTreeMap::new(), BTreeSet::new());
+        let state = State { started, contact: None, pods, revision: 0, delivered: 0, is_off: false, killed };
+        SelfFence(watch::Sender::new(state))
     }
 }
 
@@ -86,6 +89,11 @@ impl SelfFence {
     /// Says whether the node may have a promise. Without one it stops no pod, and pods need not wait for `xebec-fence`.
     pub fn set_on(&self, is_on: bool) {
         self.0.send_modify(|state| state.is_off = !is_on);
+    }
+
+    /// Records that a former agent's `xebec-fence` has killed these pods, so that they end like those that this agent stops.
+    pub fn were_killed(&self, uids: impl Iterator<Item = String>) {
+        self.0.send_modify(|state| state.killed.extend(uids));
     }
 
     /// Records the current spec of a pod that has not stopped. Returns whether the pod may act on it, which needs `xebec-fence` to know it.
@@ -133,7 +141,7 @@ impl SelfFence {
     pub fn time_left(&self, pod: &Pod) -> Option<Duration> {
         let state = self.0.borrow();
         let tracked = state.pods.get(spec::uid(pod))?;
-        if tracked.has_expired {
+        if tracked.has_expired || state.killed.contains(spec::uid(pod)) {
             return Some(Duration::ZERO);
         }
         tracked.fenced.as_ref().filter(|_| !state.is_off)?;

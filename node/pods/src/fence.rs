@@ -53,6 +53,8 @@ pub enum FenceError {
 #[derive(Serialize, Deserialize)]
 struct Orders {
     device: PathBuf,
+    /// The file to which the UID of each killed pod is appended.
+    killed_list: PathBuf,
     /// The node's last contact, on the [`monotonic`] clock. A delay on the way thus postpones no deadline.
     contact: Duration,
     /// All pods to fence, if they have changed.
@@ -67,6 +69,7 @@ fn monotonic() -> Duration {
 pub struct Guard {
     fence: SelfFence,
     device: PathBuf,
+    killed_list: PathBuf,
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
@@ -82,8 +85,8 @@ impl Guard {
         let mut command = subprocess::command(NAME, COMMAND, agent_dir)?;
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
-        let mut guard =
-            Guard { fence: fence.clone(), device, child, input, output: BufReader::new(output), revision: None };
+        let (killed_list, output) = (killed_list(agent_dir), BufReader::new(output));
+        let mut guard = Guard { fence: fence.clone(), device, killed_list, child, input, output, revision: None };
         // The former one still holds the device, so this one can only complain. But it has the deadlines from now on.
         guard.exchange(START_TIMEOUT).await?;
         subprocess::kill_all(former).await;
@@ -120,7 +123,7 @@ impl Guard {
         let contact = monotonic().saturating_sub(contact.elapsed());
         let (revision, pods) = self.fence.pods_since(self.revision).unzip();
         self.revision = revision.or(self.revision);
-        let orders = Orders { device: self.device.clone(), contact, pods };
+        let orders = Orders { device: self.device.clone(), killed_list: self.killed_list.clone(), contact, pods };
         let line = serde_json::to_string(&orders).map_err(io::Error::from)? + "\n";
         let mut response = String::new();
         let call = async {
@@ -133,6 +136,19 @@ impl Guard {
             // The agent itself may have been paused, so the process is killed only once it has a successor.
             Err(_) => Err(FenceError::Hangs),
         }
+    }
+}
+
+fn killed_list(agent_dir: &Path) -> PathBuf {
+    node_runtime::containerd::volatile_dir(agent_dir).join("xebec-fenced")
+}
+
+/// Tells `fence` which pods were killed while no agent knew them. It must be called before the pods get their workers.
+pub fn adopt_killed(agent_dir: &Path, fence: &SelfFence) {
+    let path = killed_list(agent_dir);
+    if let Ok(list) = std::fs::read_to_string(&path) {
+        fence.were_killed(list.lines().map(str::to_owned));
+        let _ = std::fs::remove_file(path);
     }
 }
 

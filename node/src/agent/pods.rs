@@ -75,6 +75,7 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
         // Without a contact, each pod would be fenced at once.
         startup.pending("waiting for the first renewal of the node's Lease");
         fence.contact().await;
+        node_pods::fence::adopt_killed(&config.data_dir, fence);
     }
     start_registered(agent, &parts, pods.clone());
     startup.pass();

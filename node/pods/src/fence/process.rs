@@ -1,10 +1,10 @@
-//! The process `xebec-fence` itself. It must work while every disk is stalled, so once it has started it touches only pipes, the cgroup tree,
-//! `/proc` and the watchdog's device.
+//! The process `xebec-fence` itself. It must work while every disk is stalled, so once it has started its main thread touches only pipes,
+//! the cgroup tree, `/proc` and the watchdog's device.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use super::softdog::Device;
 use super::{NAME, Orders, PERIOD, RETRY, monotonic};
 
 const OWN_BINARY: &str = "/proc/self/exe";
-/// The most lines that wait for a blocked log. Further ones are dropped.
-const LOG_LINES: usize = 1024;
+/// The most killed pods that wait to be recorded. Further ones are dropped.
+const MAX_UNRECORDED: usize = 1024;
 const HIGHEST_PRIORITY: i32 = -20;
 
 struct Fence {
@@ -36,7 +36,7 @@ struct Fence {
     is_terminated: bool,
     /// The pods that had to be killed in the last round, by UID.
     killed: Vec<String>,
-    log: SyncSender<String>,
+    recorder: SyncSender<Fenced>,
 }
 
 /// Runs `xebec-fence`. It returns at SIGUSR1, or when its agent has ended and no pod is left.
@@ -63,7 +63,7 @@ async fn guard() -> io::Result<()> {
         return Ok(());
     };
     let first: Orders = serde_json::from_str(&first)?;
-    let (mut fence, mut orders) = (Fence::new(first.device.clone())?, Some(first));
+    let (mut fence, mut orders) = (Fence::new(first.device.clone(), first.killed_list.clone())?, Some(first));
     loop {
         let is_asked = orders.is_some();
         if let Some(Orders { contact, pods, .. }) = orders.take() {
@@ -94,10 +94,10 @@ async fn guard() -> io::Result<()> {
 }
 
 impl Fence {
-    fn new(device: PathBuf) -> io::Result<Fence> {
+    fn new(device: PathBuf, killed_list: PathBuf) -> io::Result<Fence> {
         // The log may be a file on a stalled disk.
-        let (log, lines) = sync_channel::<String>(LOG_LINES);
-        std::thread::spawn(move || lines.iter().for_each(|line| drop(writeln!(io::stderr(), "{NAME}: {line}"))));
+        let (recorder, killed) = sync_channel(MAX_UNRECORDED);
+        std::thread::spawn(move || killed.iter().for_each(|pod| drop(record(&pod, &killed_list))));
         Ok(Fence {
             cgroups: Cgroups::detect(Driver::Cgroupfs),
             device: Device::new(device),
@@ -107,7 +107,7 @@ impl Fence {
             agent_has_ended: false,
             is_terminated: false,
             killed: Vec::new(),
-            log,
+            recorder,
         })
     }
 
@@ -127,8 +127,7 @@ impl Fence {
         for pod in &running {
             self.cgroups.kill_pod(&pod.uid);
             if !self.killed.contains(&pod.uid) {
-                let line = format!("killing the pod {}, because its node has not reached a master in time", pod.name);
-                let _ = self.log.try_send(line);
+                let _ = self.recorder.try_send((*pod).clone());
             }
         }
         self.killed = running.iter().map(|pod| pod.uid.clone()).collect();
@@ -154,6 +153,17 @@ impl Fence {
             Ok(()) => String::new(),
         }
     }
+}
+
+/// Logs that a pod was killed, and adds it to the list for the next agent.
+fn record(pod: &Fenced, list: &Path) -> io::Result<()> {
+    let _ = writeln!(
+        io::stderr(),
+        "{NAME}: killing the pod {}, because its node has not reached a master in time",
+        pod.name
+    );
+    list.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    File::options().create(true).append(true).open(list)?.write_all(format!("{}\n", pod.uid).as_bytes())
 }
 
 /// Keeps all of this process's code, and the memory that it uses, from being paged out.

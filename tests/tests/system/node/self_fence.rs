@@ -197,6 +197,33 @@ fn pods_of_a_self_fencing_node_stop_although_its_process_stays_down_and_its_disk
 }
 
 #[test]
+fn pod_that_was_killed_while_no_agent_ran_is_marked_as_disrupted_and_a_finished_one_is_not() -> Result<()> {
+    let beats = tempfile::tempdir()?;
+    let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost"])?;
+    let kubectl = master.kubectl()?;
+    let mut spec = workload("StatefulSet", "bare", beats.path())["spec"]["template"]["spec"].take();
+    let bare = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "bare"}, "spec": spec});
+    spec["restartPolicy"] = "Never".into();
+    spec["containers"][0]["command"] = json!(["sh", "-c", "until [ -e /beats/end ]; do sleep 1; done"]);
+    let job = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "job"}, "spec": spec});
+    for pod in [bare, job] {
+        eventually("it is accepted", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))?;
+    }
+    kubectl.run("wait --for=condition=Ready --timeout=2m pod/bare pod/job")?;
+
+    master.kill()?;
+    std::fs::write(beats.path().join("end"), "")?;
+    wait_until_stopped(beats.path(), "bare")?;
+    master.spawn()?;
+    let kubectl = master.kubectl()?;
+    let status = |pod: &str| kubectl.run(&format!("get pod {pod} -o jsonpath={{.status}}"));
+    eventually("both have ended", WAIT_TIMEOUT, || {
+        contains(&status("bare")?, "DisruptionTarget")?;
+        contains(&status("job")?, "Succeeded")
+    })
+}
+
+#[test]
 fn failed_fence_is_replaced_and_neither_a_stop_nor_a_restore_leaves_a_promise() -> Result<()> {
     let beats = tempfile::tempdir()?;
     let mut master = Cluster::with_node_and(&["--self-fence", "--node-name=lost", "--store-client-port=2379"])?;
