@@ -81,6 +81,8 @@ pub fn is_restored(cluster: &Cluster) -> Result<()> {
     for agent in &cluster.agents {
         let folder = agent.data().join("agent");
         let leases = entries(folder.join("cni/xebec")).filter(|(name, _)| name.parse::<std::net::IpAddr>().is_ok());
+        // The agent's probe pods keep theirs.
+        let leases = leases.filter(|(_, path)| !fs::read(path).is_ok_and(|holder| holder.starts_with(b"xebec-probe")));
         left.extend(leases.map(|(address, _)| format!("address {address}")));
         left.extend(entries(folder.join("kubelet/pods")).map(|(_, path)| format!("file {}", path.display())));
     }

@@ -1,5 +1,6 @@
 //! The configuration of a control plane. The binary fills it from flags; nothing here reads flags or the environment.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -96,10 +97,12 @@ impl ControlPlaneConfig {
     }
 
     pub(crate) fn reserved_ports(&self) -> Vec<(&'static str, u16)> {
-        use cluster_settings::ports::{PROBES, VXLAN, WIREGUARD};
+        use cluster_settings::ports::{PROBES, VXLAN};
         let components = self.component_ports.iter().map(|(_, port)| port);
         let tcp = components.chain(&self.own_ports).map(|port| ("TCP", *port));
-        tcp.chain([VXLAN, PROBES, WIREGUARD].map(|port| ("UDP", port))).collect()
+        // Other CNI providers use VXLAN's port too.
+        let udp = BTreeSet::from_iter([VXLAN, PROBES].into_iter().chain(self.settings().backend.tunnel_port()));
+        tcp.chain(udp.into_iter().map(|port| ("UDP", port))).collect()
     }
 
     /// The cluster's settings as they are now.

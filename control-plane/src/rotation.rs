@@ -63,6 +63,7 @@ impl Rotation {
                         || held.node_cidr_mask_ipv4 != options.node_cidr_mask_ipv4
                         || held.node_cidr_mask_ipv6 != options.node_cidr_mask_ipv6
                         || held.cron_time_zone != options.cron_time_zone
+                        || held.reserved_ports != options.reserved_ports
                         || held.service_lb != options.service_lb
                         || held.load_balancer_pool != options.load_balancer_pool;
                     *held = options;

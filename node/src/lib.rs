@@ -33,6 +33,7 @@ mod unknown_pods;
 pub use node_core::config::{
     AgentConfig, CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT,
     DEFAULT_PROXY_HEALTHZ_PORT, Identity, KubeletConfig, NodeTaint, Pem, PriorityGracePeriod, Reserved, RuntimeConfig,
+    SecondAddress,
 };
 pub use node_core::error::{AgentError, NameTaken};
 pub use node_core::removal::remove_tree;

@@ -81,7 +81,7 @@ impl NodeArgs {
         config.node_external_ips = self.node_external_ip.clone().map_or_else(Vec::new, |a| a.0);
         config.interface.clone_from(&self.network_interface);
         config.proxy_metrics_address = Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
-        config.second_address = machine::second_address;
+        config.second_address = Some(machine::SECOND_ADDRESS);
         config.read_static_pod = crate::static_pods::read;
         config.encode_pod = |pod, features| {
             let schema = api_machinery::Schema::of(features.version());

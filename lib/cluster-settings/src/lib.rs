@@ -30,6 +30,8 @@ pub const KUBERNETES_VERSION: &str = "kubernetes-version";
 pub const FEATURE_GATES: &str = "feature-gates";
 /// The name of the command-line flag that sets [`ClusterSettings::cluster_cidrs`].
 pub const CLUSTER_CIDR: &str = "cluster-cidr";
+/// The name of the setting that chooses how packets reach the pods of other nodes.
+pub const NETWORK_BACKEND: &str = "network-backend";
 const NODE_MASKS: [&str; 2] = ["node-cidr-mask-size-ipv4", "node-cidr-mask-size-ipv6"];
 /// The settings from which nodes get their pod CIDRs. They keep their values when their flags are removed.
 pub const POD_RANGE_SETTINGS: [&str; 3] = [CLUSTER_CIDR, NODE_MASKS[0], NODE_MASKS[1]];

@@ -7,7 +7,8 @@ use features::{KubernetesVersion, Switch};
 use ipnet::IpNet;
 
 use crate::{
-    CRON_TIME_ZONE, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NetworkBackend, Values, joined, refuse,
+    CRON_TIME_ZONE, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND, NetworkBackend,
+    Values, joined, refuse,
 };
 
 const BACKENDS: [(&str, NetworkBackend); 5] = [
@@ -25,7 +26,7 @@ const DEFAULTS: [(&str, &str); 12] = [
     (CRON_TIME_ZONE, "UTC"),
     ("node-cidr-mask-size-ipv4", "24"),
     ("node-cidr-mask-size-ipv6", "64"),
-    ("network-backend", "auto"),
+    (NETWORK_BACKEND, "auto"),
     ("disable-kube-proxy", "false"),
     ("disable-network-policy", "false"),
     ("disable", ""),
@@ -127,7 +128,7 @@ impl TryFrom<Values> for ClusterSettings {
             })?,
             node_cidr_mask_ipv4: mask("node-cidr-mask-size-ipv4")?,
             node_cidr_mask_ipv6: mask("node-cidr-mask-size-ipv6")?,
-            backend: one(values, "network-backend", &backends, backend)?,
+            backend: one(values, NETWORK_BACKEND, &backends, backend)?,
             service_proxy: !is_set("disable-kube-proxy")?,
             network_policy: !is_set("disable-network-policy")?,
             dns: runs("coredns"),
@@ -174,7 +175,7 @@ impl From<ClusterSettings> for Values {
             ("cluster-domain", all.cluster_domain),
             ("node-cidr-mask-size-ipv4", all.node_cidr_mask_ipv4.to_string()),
             ("node-cidr-mask-size-ipv6", all.node_cidr_mask_ipv6.to_string()),
-            ("network-backend", joined(backend.map(|row| row.0))),
+            (NETWORK_BACKEND, joined(backend.map(|row| row.0))),
             ("disable-kube-proxy", (!all.service_proxy).to_string()),
             ("disable-network-policy", (!all.network_policy).to_string()),
             ("disable", joined(disabled.map(|part| part.0))),

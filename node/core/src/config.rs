@@ -100,6 +100,15 @@ pub type ReadStaticPod = fn(
 pub type EncodePod =
     fn(&k8s_openapi::api::core::v1::Pod, Features) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
 
+/// The detection of the machine's address in the IP family that its first address does not have.
+#[derive(Clone, Copy, Debug)]
+pub struct SecondAddress {
+    /// Finds it, given the first address.
+    pub find: fn(IpAddr) -> Option<IpAddr>,
+    /// Waits until the machine has a new one, given the first address and the second one that is in use.
+    pub changed: fn(IpAddr, Option<IpAddr>, &Health) -> futures::future::BoxFuture<'static, ()>,
+}
+
 /// Everything an agent needs to run.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -119,9 +128,8 @@ pub struct AgentConfig {
     pub node_ip: IpAddr,
     /// The node's InternalIPs: `node_ip`, then at most one address of the other family.
     pub node_ips: Vec<IpAddr>,
-    /// A function that finds the machine's address of the other IP family than the given address. The result becomes an InternalIP if the
-    /// cluster has that family.
-    pub second_address: fn(IpAddr) -> Option<IpAddr>,
+    /// Detects an InternalIP for the cluster's other IP family, unless `node_ips` has one.
+    pub second_address: Option<SecondAddress>,
     /// The function that applies the API server's decoding, defaulting and validation to a static pod. This crate does not know those
     /// rules.
     pub read_static_pod: ReadStaticPod,
@@ -227,7 +235,7 @@ impl AgentConfig {
             node_name: node_name.into(),
             node_ip,
             node_ips: vec![node_ip],
-            second_address: |_| None,
+            second_address: None,
             read_static_pod: |_, _, _| Err("this program reads no manifests".into()),
             encode_pod: |_, _| Err("this program has no protobuf".into()),
             settings: None,

@@ -30,9 +30,9 @@ pub trait NodeAgent: Send + Sync {
     /// Passes the node's podCIDR to the container runtime (CRI's `UpdateRuntimeConfig`).
     async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-    /// Sets the port redirects that send cluster DNS queries to another port when some other program uses port 53. The service proxy
-    /// installs them together with the pods' host ports.
-    fn set_dns_redirects(&self, redirects: Vec<HostPort>);
+    /// Sets the port redirects of one of the network's components, such as those of the cluster DNS when another program uses port 53. The
+    /// service proxy installs them together with the pods' host ports.
+    fn set_redirects(&self, component: &str, redirects: Vec<HostPort>);
 
     /// Returns once a pod with `hostNetwork` has declared this port.
     async fn host_network_port_declared(&self, port: u16);

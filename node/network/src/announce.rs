@@ -17,7 +17,6 @@
 mod announcer;
 mod candidates;
 mod election;
-mod expiring;
 mod identity;
 mod links;
 mod packets;

@@ -20,6 +20,7 @@ mod process;
 mod records;
 mod resolv_conf;
 mod resolver;
+mod resolver_check;
 mod response;
 mod server;
 mod slots;

@@ -5,6 +5,7 @@
 //! Upstream: `pkg/util/iptables`, `pkg/proxy/conntrack`.
 
 pub(crate) mod conntrack;
+pub(crate) mod extra_address;
 pub(crate) mod iptables;
 pub(crate) mod modules;
 pub(crate) mod netlink;

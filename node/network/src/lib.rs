@@ -3,7 +3,7 @@
 //! | Module | Does |
 //! |---|---|
 //! | `runtime` | starts each component as a supervised task with a health check, and is the only module that wires them together |
-//! | `pod_network` | sets up the bridge, the CNI configuration, masquerading and sysctls |
+//! | `pod_network` | sets up the bridge, the CNI configuration, masquerading and sysctls, and probes them as pods use them |
 //! | `routes` | maintains the routes to the pods of other nodes, direct or over VXLAN |
 //! | `proxy` | implements Services and host ports as nftables or iptables rules |
 //! | `announce` | announces addresses by ARP and NDP, each from one machine at a time |
@@ -29,6 +29,7 @@ mod local_node;
 mod pod_network;
 mod policy;
 mod preflight;
+mod probe_directory;
 mod proxy;
 mod report;
 mod routes;
@@ -52,7 +53,7 @@ pub use kernel::iptables::iptables_drops_input;
 pub use kernel::modules::missing_modules;
 pub use kernel::netns::{DIRECTORY as NETNS_DIR, prepare as prepare_netns_dir};
 pub use local_node::LocalNode;
-pub use pod_network::{CNI_RESULTS, cni_conf_dir};
+pub use pod_network::{CNI_RESULTS, PROBE_LEASE_HOLDER, cni_conf_dir};
 pub use policy::{Denied, NotEnforced, PolicyGate};
 pub use preflight::{Preflight, PreflightProblem};
 pub use proxy::{HostPort, ProxyMode};

@@ -1,6 +1,7 @@
 //! Sets up the pod network of this node: bridge, addresses, CNI configuration, masquerade and sysctls.
 //!
-//! This module must not depend on containers, Services or other nodes. `docs/adr/0020-pod-network.md` says why traffic on the bridge is
+//! Apart from its probes, this module must not depend on containers, Services or other nodes.
+//! `docs/adr/0020-pod-network.md` says why traffic on the bridge is
 //! routed.
 //!
 //! Upstream: `pkg/kubelet/kubelet_network_linux.go`; the rest is the work of a CNI provider such as flannel.
@@ -15,20 +16,25 @@ mod firewall;
 mod firewalld;
 #[cfg(test)]
 mod kernel_tests;
+mod placement;
 mod plan;
+mod probe_leases;
+mod probe_pod;
+mod probes;
 mod reconcile;
 mod rules;
 mod sysctls;
+mod traffic_probe;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 pub(crate) use crate::config::BRIDGE;
-pub(crate) use api_probe::run as probe_api;
 pub(crate) use cleanup::remove;
-pub(crate) use dns_probe::DnsProbe;
 pub(crate) use firewall::add_iptables_hint;
 use ipnet::IpNet;
+pub use probe_leases::HOLDER as PROBE_LEASE_HOLDER;
+pub(crate) use probes::Probes;
 #[cfg(any(test, feature = "testbed"))]
 pub use reconcile::configure;
 pub(crate) use reconcile::{run, run_without_bridge};

@@ -49,6 +49,8 @@ impl Preflight {
         let interface =
             config.interface.clone().filter(|name| config.backend != Backend::None && observed.named(name).is_none());
         let mut fatal = in_new_namespace(|| try_parts(config)).unwrap_or_default();
+        // A cluster of one machine needs no tunnel.
+        let without_vxlan = fatal.extract_if(.., |error| matches!(error, NetworkError::NoModule("vxlan"))).next();
         fatal.extend(interface.map(NetworkError::NoInterface));
         let problem = |is_fatal| {
             move |error: NetworkError| PreflightProblem {
@@ -57,7 +59,8 @@ impl Preflight {
                 fix: fix(&error).unwrap_or_else(|| RULES_FIX.to_owned()),
             }
         };
-        let mut problems: Vec<_> = fatal.into_iter().map(problem(true)).chain(overlap.map(problem(false))).collect();
+        let warnings = overlap.into_iter().chain(without_vxlan).map(problem(false));
+        let mut problems: Vec<_> = fatal.into_iter().map(problem(true)).chain(warnings).collect();
         problems.dedup_by(|a, b| a.cause == b.cause);
         problems
     }

@@ -28,6 +28,7 @@ mod vxlan;
 mod wireguard;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use health::Check;
 use ipnet::IpNet;
@@ -45,6 +46,7 @@ use crate::checkpoint::Checkpoint;
 use crate::config::{Backend, Config};
 use crate::error::NetworkError;
 use crate::kernel::notifications::LinkWatch;
+use crate::probe_directory::ProbeDirectory;
 use crate::report::{POLL_PERIOD, fix, report};
 
 pub(crate) const PEERS_FIX: &str = "add a route to it, or correct its --node-ip or the cluster's --network-backend";
@@ -79,7 +81,7 @@ impl From<&Config> for RoutesConfig {
     }
 }
 
-/// The destinations to which each reconciliation of the routes reports its result: two health checks and a channel.
+/// The destinations to which each reconciliation of the routes reports its result: health checks, and the other network tasks.
 pub(crate) struct Outputs {
     /// The health check that reports routing failures on this node itself, as opposed to failures that concern only some other nodes.
     pub(crate) check: Check,
@@ -88,6 +90,7 @@ pub(crate) struct Outputs {
     /// The sender of the network information that this node must publish in its Node object, such as its annotations and the condition for
     /// broken paths to other nodes.
     pub(crate) published: watch::Sender<Option<Published>>,
+    pub(crate) probe_pods: Arc<ProbeDirectory>,
 }
 
 /// Maintains a route to the pods of every other node, forever. Until `listed` provides the list of nodes from the API, the nodes saved in
@@ -132,6 +135,8 @@ pub(crate) async fn run(
             };
             let mut awaited = plan.peers.iter().filter(|peer| peer.is_probed && peer.is_ready);
             published.is_settled = awaited.all(is_known);
+            let awaits_handshake = reconciler.awaits_handshake
+                || config.backend == Backend::WireGuard && !published.silent_nodes.is_empty();
             set(&outputs.published, (source == Source::Api).then_some(published));
             set(&targets, reconciler.targets());
             links.neighbours_of.clone_from(&reconciler.tunnels);
@@ -141,13 +146,13 @@ pub(crate) async fn run(
                 () = links.changed() => {}
                 () = reconciler.guard.changed(), if done => {}
                 () = sleep(POLL_PERIOD), if is_retried => {}
-                () = sleep(wireguard::ENDPOINT_TIMEOUT), if reconciler.awaits_handshake => {}
+                () = sleep(wireguard::ENDPOINT_TIMEOUT), if awaits_handshake => {}
             }
         }
     };
     tokio::select! {
         never = rounds => never,
-        failed = probe::run(probed, &findings, &saved_paths) => failed,
+        failed = probe::run(probed, &findings, &saved_paths, outputs.probe_pods.clone()) => failed,
     }
 }
 

@@ -20,13 +20,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::agent::{NodeAgent, reference};
+use crate::agent::NodeAgent;
 use crate::checkpoint::Checkpoint;
 use crate::config::Config;
 use crate::error::NetworkError;
 use crate::local_node::LocalNode;
-use crate::pod_network::{self, NetworkConfig};
+use crate::pod_network::{self, NetworkConfig, Probes};
 use crate::policy::PolicyGate;
+use crate::probe_directory::ProbeDirectory;
 use crate::proxy::{self, Health, HostPort, Saved};
 use crate::report::POLL_PERIOD;
 use crate::routes::{Balancing, Nodes, Published};
@@ -34,9 +35,6 @@ use crate::service_cidrs::ServiceCidrs;
 use crate::services::ServiceCache;
 
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
-const DNS_FIX: &str = "let the host's firewall accept port 53 from pods; reboot if k3s or kube-proxy has left rules here; \
-     if Docker publishes port 53, publish it at one address; \
-     if the Service kube-dns selects pods, check those, and let their NetworkPolicies admit the cluster CIDR";
 const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and kernel modules";
 
 /// The configuration, API client and shared state that are needed to start the node's networking.
@@ -83,6 +81,7 @@ struct Shared {
     balancing: watch::Sender<Balancing>,
     /// The host ports that pods have reported, and the saved ones of pods that have yet to report.
     host_ports: watch::Sender<Vec<HostPort>>,
+    probe_pods: Arc<ProbeDirectory>,
     saved_nodes: Checkpoint,
     saved_services: Checkpoint,
     service_cidrs: ServiceCidrs,
@@ -102,6 +101,7 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
             ..Balancing::default()
         }),
         host_ports: watch::Sender::new(Vec::new()),
+        probe_pods: Arc::default(),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),
         saved_services: Checkpoint::new(&config.agent_dir, crate::services::CHECKPOINT),
         service_cidrs: ServiceCidrs::load(&config),
@@ -214,32 +214,20 @@ impl Shared {
         if !config.pod_network || node.pod_cidrs.is_empty() {
             return Ok(pod_network::run_without_bridge(config, &check).await?);
         }
-        let check = &check;
+        let (check, firewall_check) = (&check, &self.check("host-firewall", ""));
         let run = |config: Config| async move {
             let network = NetworkConfig::new(&config, node.pod_cidrs.clone());
             let mtu = |observed: &_| crate::routes::pod_mtu(&config, observed);
             let (health, gate) = (&self.network.health, &self.network.policy_gate);
+            let (agent, directory) = (&*self.network.agent, &*self.probe_pods);
+            let probes = Probes { config: &config, network: &network, health, agent, directory };
             tokio::select! {
-                ended = pod_network::run(&network, &mtu, check) => ended,
-                () = self.probe_api(&network) => Ok(()),
+                ended = pod_network::run(&network, &mtu, check, firewall_check) => ended,
+                () = probes.run() => Ok(()),
                 () = pod_addresses::report(health, gate, &network.pod_cidrs, &network.cluster_cidrs) => Ok(()),
             }
         };
         Ok(self.service_cidrs.follow(run).await?)
-    }
-
-    /// Runs the check that pods can reach the API, and records an Event when it begins to fail. Never returns.
-    async fn probe_api(&self, network: &NetworkConfig) {
-        let name = &self.network.config.node_name;
-        let warn = |message| {
-            // As in the kubelet's Events, the name stands for the uid.
-            let mut node = reference("Node", "", name, name);
-            node.namespace = None;
-            self.network.agent.record_warning(node, "PodsCannotReachAPI", message);
-        };
-        let reaches_master = || self.network.health.problems().iter().all(|problem| problem.check != "api-server");
-        let dns = pod_network::DnsProbe::new(self.check("dns-from-pods", DNS_FIX), &self.network.config.cluster_domain);
-        pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), dns, reaches_master, warn).await;
     }
 
     /// Passes the podCIDR to the container runtime, which needs it if it sets up the pod network itself. Failures are retried and only

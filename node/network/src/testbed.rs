@@ -39,7 +39,7 @@ impl NodeAgent for NoAgent {
     async fn update_pod_cidr(&self, _: &str) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ok(())
     }
-    fn set_dns_redirects(&self, _: Vec<HostPort>) {}
+    fn set_redirects(&self, _: &str, _: Vec<HostPort>) {}
     async fn host_network_port_declared(&self, _: u16) {
         std::future::pending().await
     }

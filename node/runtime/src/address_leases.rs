@@ -89,7 +89,8 @@ fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
         }
     }
     for (&address, sandbox) in leases {
-        if !sandboxes.contains_key(sandbox) && !in_use.contains(&address) {
+        if sandbox != node_network::PROBE_LEASE_HOLDER && !sandboxes.contains_key(sandbox) && !in_use.contains(&address)
+        {
             let sandbox = sandbox.clone();
             found.insert(Repair::Free { address, sandbox });
         }

@@ -25,8 +25,8 @@ impl NodeAgent for Callbacks {
         Ok(self.cri.update_pod_cidr(pod_cidr).await?)
     }
 
-    fn set_dns_redirects(&self, redirects: Vec<HostPort>) {
-        self.host_ports.set_for_service("cluster DNS", redirects);
+    fn set_redirects(&self, component: &str, redirects: Vec<HostPort>) {
+        self.host_ports.set_for_service(component, redirects);
     }
 
     async fn host_network_port_declared(&self, port: u16) {

@@ -1,14 +1,9 @@
 //! Applies the cluster's settings to the agent's configuration, and detects the changes that require the agent to restart.
 
-use std::time::Duration;
-
 use cluster_settings::ClusterSettings;
 use node_core::config::AgentConfig;
 
 use crate::enroll::settings::needs_restart;
-
-/// How often a node checks again for an address of its own, while it has none in one of the cluster's IP families.
-const ADDRESS_POLL: Duration = Duration::from_secs(2);
 
 pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     config.features = match &config.master_features {
@@ -24,10 +19,8 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     config.network_policy = settings.network_policy;
     config.dns = settings.dns;
     config.load_balancer = settings.service_lb;
-    if lacks_family(config) {
-        let second = (config.second_address)(config.node_ip);
-        config.node_ips.extend(second);
-    }
+    config.second_address = config.second_address.filter(|_| lacks_family(config));
+    config.node_ips.extend(config.second_address.and_then(|second| (second.find)(config.node_ip)));
 }
 
 /// If the agent runs on a master, copies that master's current cluster settings into the agent's configuration, and returns them.
@@ -46,7 +39,7 @@ fn lacks_family(config: &AgentConfig) -> bool {
 }
 
 /// Waits until the agent's configuration is outdated, so that the agent must restart. That happens when the master that runs this agent
-/// no longer has the settings `in_use`, or when the machine gains an address in an IP family for which it had none.
+/// no longer has the settings `in_use`, or when the machine has a new address of the second IP family.
 pub(super) async fn outdated(config: &AgentConfig, in_use: Option<ClusterSettings>) {
     let changed = async {
         let (mut current, in_use) = config.settings.clone().zip(in_use)?;
@@ -54,17 +47,12 @@ pub(super) async fn outdated(config: &AgentConfig, in_use: Option<ClusterSetting
         changed.map(drop).ok()
     };
     let address = async {
-        while lacks_family(config) {
-            tokio::time::sleep(ADDRESS_POLL).await;
-            if let Some(address) = (config.second_address)(config.node_ip) {
-                return Some(address);
-            }
-        }
-        None
+        (config.second_address?.changed)(config.node_ip, config.node_ips.get(1).copied(), &config.health).await;
+        Some(())
     };
     tokio::select! {
         Some(()) = changed => tracing::info!("the cluster's settings have changed: restarting the agent"),
-        Some(address) = address => tracing::info!(%address, "this machine has a second address now: restarting the agent"),
+        Some(()) = address => {}
         else => std::future::pending().await,
     }
 }

@@ -12,7 +12,7 @@ const SAMPLE_PERIOD: Duration = Duration::from_secs(9);
 /// The maximum length of a published cause, in characters. Every watcher of Nodes receives it.
 const MAX_CAUSE: usize = 500;
 /// The checks that fail only after several attempts in a row, so that they need no second sample.
-const CONFIRMED: [&str; 2] = ["api-from-pods", "dns-from-pods"];
+const CONFIRMED: [&str; 3] = ["api-from-pods", "dns-from-pods", "pod-traffic"];
 
 /// The problems of the checks that have failed in two samples in a row, and have not passed since the first.
 #[derive(Debug, Default)]

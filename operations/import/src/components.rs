@@ -30,7 +30,7 @@ static COREDNS: Component = replaced(
 static KUBE_PROXY: Component = replaced("kube-proxy", RETIRED_LATER);
 static FLANNEL: Component = replaced(
     "flannel",
-    "Runs on. When all nodes run Xebec, delete it, set --network-backend=auto, and reboot the nodes.",
+    "Runs on. When all nodes run Xebec, delete it, set --network-backend=vxlan, and reboot the nodes.",
 );
 static K3S_NETWORK: Component = replaced(
     "flannel and kube-proxy of k3s",

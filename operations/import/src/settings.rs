@@ -187,8 +187,9 @@ impl Sources {
         let mut values = Values::new();
         let backend = match (is_k3s, self.flag("flannel-backend")) {
             (false, _) | (_, "none") => "none",
-            (_, "wireguard-native") => "wireguard",
-            _ => "auto",
+            (_, "wireguard-native" | "wireguard") => "wireguard",
+            (_, "host-gw") => "routes",
+            _ => "vxlan",
         };
         set(&mut values, "network-backend", backend);
         for flag in ["disable-kube-proxy", "disable-network-policy"] {

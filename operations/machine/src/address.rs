@@ -5,10 +5,12 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use health::{Check, Health};
+use node::SecondAddress;
 use tokio::time::sleep;
 
-use crate::detect::{Assigned, Search, addresses};
+use crate::detect::{Assigned, Search, addresses, second};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed. It applies
@@ -65,10 +67,37 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
 /// routes, such as a VPN's, are ignored.
 pub async fn address_changed(current: IpAddr, interface: Option<String>, health: &Health) -> IpAddr {
     let search = Search { is_ipv6: current.is_ipv6(), interface };
-    let (check, mut change) = (check(health), Change::default());
+    follow(Some(current), || search.assigned(), &check(health)).await
+}
+
+/// How a node finds and follows its address of the cluster's second IP family.
+pub const SECOND_ADDRESS: SecondAddress =
+    SecondAddress { find: |primary| second(primary).map(|(_, address)| address), changed: second_changed };
+
+fn second_changed(primary: IpAddr, current: Option<IpAddr>, health: &Health) -> BoxFuture<'static, ()> {
+    let check = health.check("second-address", "check the link, the router and DHCP (`ip address`, `ip route`)");
+    check.pass();
+    Box::pin(async move {
+        follow(current, || second(primary), &check).await;
+    })
+}
+
+/// Waits until the machine lacks the address `current`, and `detect` has found another one for long enough. Without a `current` one, the
+/// first will do.
+async fn follow(current: Option<IpAddr>, detect: impl Fn() -> Option<Assigned>, check: &Check) -> IpAddr {
+    let Some(current) = current else {
+        loop {
+            sleep(2 * POLL).await;
+            if let Some((_, new)) = detect() {
+                tracing::info!(%new, "this machine has a second address now: restarting with it");
+                return new;
+            }
+        }
+    };
+    let mut change = Change::default();
     loop {
         let held = addresses().find(|(_, own)| *own == current);
-        let candidate = search.assigned();
+        let candidate = if held.is_none() || is_link_local(current) { detect() } else { None };
         // A link-local address only stands in until DHCP responds.
         let is_replaced = is_link_local(current) && candidate.as_ref().is_some_and(|c| c.1 != current);
         match held {

@@ -8,6 +8,27 @@ pub(super) type Assigned = (String, IpAddr);
 /// The flags of an address that is not stable: `IFA_F_TEMPORARY`, `IFA_F_DADFAILED`, `IFA_F_DEPRECATED` and `IFA_F_TENTATIVE`.
 const UNSTABLE: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 
+/// How the names of the devices begin that Xebec, CNI providers and container engines add, and the labels of Xebec's other addresses.
+const ADDED: [&str; 17] = [
+    "xebec",
+    "antrea",
+    "cali",
+    "cilium_",
+    "cni",
+    "docker",
+    "flannel",
+    "kube-",
+    "nodelocaldns",
+    "ovn",
+    "podman",
+    "tunl",
+    "virbr",
+    "vxlan.cali",
+    "vxlan-v6.cali",
+    "weave",
+    "wireguard.cali",
+];
+
 /// The options for detecting the machine's address if no flag gives it.
 #[derive(Clone, Debug)]
 pub struct Search {
@@ -41,13 +62,13 @@ impl Search {
     }
 
     fn choose(&self, lasting: &[Assigned], source: Option<Assigned>) -> Option<Assigned> {
-        // The kernel picks the pod network's when the real interface has none.
-        let all = lasting.iter().filter(|(name, _)| !name.starts_with("xebec"));
+        // The kernel picks one of those when the real interface has none.
+        let all = lasting.iter().filter(|(name, _)| !is_added(name) || self.interface.as_ref() == Some(name));
         let all = all.filter(|(_, address)| address.is_ipv6() == self.is_ipv6);
         let interface = self.interface.as_ref().or(source.as_ref().map(|s| &s.0));
         let Some(interface) = interface else {
             // Sites without a network beyond their own often have no default route.
-            let mut real = all.filter(|(name, _)| !is_virtual(name));
+            let mut real = all.filter(|(name, _)| name != "lo" && !name.starts_with("br-"));
             return real.next().filter(|_| real.next().is_none()).cloned();
         };
         let own = all.filter(|(name, _)| name == interface);
@@ -55,19 +76,20 @@ impl Search {
     }
 }
 
-fn is_virtual(interface: &str) -> bool {
-    let starts = ["docker", "br-", "virbr"];
-    interface == "lo" || starts.iter().any(|start| interface.starts_with(start))
+fn is_added(interface: &str) -> bool {
+    // Docker names the bridge of a network by its id. Other names, such as `br-lan`, may lead to the LAN.
+    let is_of_docker = interface.strip_prefix("br-").is_some_and(|id| id.len() == 12 && hex::decode(id).is_ok());
+    is_of_docker || ADDED.iter().any(|start| interface.starts_with(start))
 }
 
 /// Returns the machine's address of the IP family that `primary` does not have: one on the interface of `primary`, or else the default
 /// address of that family.
-pub fn second_address(primary: IpAddr) -> Option<IpAddr> {
+pub(super) fn second(primary: IpAddr) -> Option<Assigned> {
     let is_ipv6 = !primary.is_ipv6();
     let (interface, _) = addresses().find(|(_, own)| *own == primary).unzip();
     let interfaces = [interface.filter(|name| name != "lo"), None].into_iter();
     let mut searches = interfaces.map(|interface| Search { is_ipv6, interface });
-    searches.find_map(|search| search.find())
+    searches.find_map(|search| search.assigned())
 }
 
 /// Whether the server at `https://HOST:PORT` has IPv6 addresses only.
@@ -117,13 +139,21 @@ mod tests {
                      fd010000000000000000000000000001 02 40 00 80 eth0
                      fd020000000000000000000000000001 03 40 00 80 eth1
                      fd030000000000000000000000000001 04 40 00 c0 eth2
-                     fd420000000000000000000000000001 05 40 00 80 xebec0";
+                     fd420000000000000000000000000001 05 40 00 80 xebec0
+                     fd43000000000000000000000000000a 01 80 00 a2 lo
+                     fd440000000000000000000000000001 06 80 00 80 cilium_host
+                     fd450000000000000000000000000001 07 40 00 80 br-0123456789ab
+                     fd460000000000000000000000000001 08 40 00 80 br-lan";
         let lasting: Vec<_> = table.lines().filter_map(lasting_ipv6).collect();
         for (interface, source, expected) in [
             (None, Some(("eth0", "fd01::77")), Some("fd01::1")),
             (Some("eth1"), Some(("eth0", "fd01::1")), Some("fd02::1")),
             (Some("eth2"), None, None),
             (None, Some(("xebec0", "fd42::1")), None),
+            (None, Some(("lo", "fd43::a")), None),
+            (None, Some(("cilium_host", "fd44::1")), None),
+            (None, Some(("br-0123456789ab", "fd45::1")), None),
+            (None, Some(("br-lan", "fd46::1")), Some("fd46::1")),
             (None, None, None),
         ] {
             let search = Search { is_ipv6: true, interface: interface.map(str::to_owned) };

@@ -17,8 +17,8 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 
-pub use address::{address_changed, wait_for_address, wait_until_assigned};
-pub use detect::{Search, has_only_ipv6, second_address};
+pub use address::{SECOND_ADDRESS, address_changed, wait_for_address, wait_until_assigned};
+pub use detect::{Search, has_only_ipv6};
 pub use master_addresses::{AddressFlags, MasterAddresses};
 
 /// Returns the host name in lower case, as node names require.

@@ -5,7 +5,7 @@
 mod api;
 mod error;
 pub(crate) mod last_start;
-mod pod_ranges;
+mod occupied;
 mod record;
 
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_settings::{ClusterSettings, KUBERNETES_VERSION, Values};
+use cluster_settings::{ClusterSettings, KUBERNETES_VERSION, NETWORK_BACKEND, NetworkBackend, Values};
 use features::KubernetesVersion;
 use file_util::atomic_file::write_private;
 use health::Check;
@@ -30,8 +30,8 @@ pub use api::{Api, Listing, PATH};
 use error::Result;
 pub use error::SettingsError;
 pub(crate) use last_start::LastStart;
-use pod_ranges::Occupied;
-pub use pod_ranges::RESIZING_SINCE;
+use occupied::Occupied;
+pub use occupied::RESIZING_SINCE;
 use record::Start;
 pub use record::{Change, Record, Setting};
 
@@ -115,6 +115,9 @@ pub async fn decide(
     let has_file = read(&server)?.is_some();
     if !has_file && is_of_an_older_master(store).await? {
         saved.kubernetes_version = KubernetesVersion::IMPLIED;
+    } else if !has_file && !options.settings.contains_key(NETWORK_BACKEND) {
+        // Only for a new cluster: an absent setting means `auto`.
+        saved.backend = NetworkBackend::Vxlan;
     }
     let start = Start {
         name,

@@ -12,8 +12,8 @@ use std::path::Path;
 use rtnetlink::{AddressAddRequest, Handle};
 use tokio::task::spawn_blocking;
 
-use super::expiring::expiring_address;
 use crate::checkpoint::Checkpoint;
+use crate::kernel::extra_address::extra_address;
 use crate::kernel::netlink::{addresses, connect};
 
 /// How long an address of the load balancer pool stays assigned to its network interface ("parked") while the agent restarts, in seconds.
@@ -31,7 +31,7 @@ pub(crate) fn parked_checkpoint(agent_dir: &Path) -> Checkpoint {
 }
 
 fn request(netlink: &Handle, (link, address): (u32, IpAddr)) -> AddressAddRequest {
-    expiring_address(netlink, link, address, LABEL, LIFETIME_SECONDS)
+    extra_address(netlink, link, address, LABEL, LIFETIME_SECONDS)
 }
 
 /// Assigns the load balancer addresses to their network interfaces, so that the kernel answers for them while the agent is down. If an

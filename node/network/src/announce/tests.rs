@@ -39,7 +39,7 @@ impl crate::NodeAgent for Warnings {
     async fn update_pod_cidr(&self, _: &str) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ok(())
     }
-    fn set_dns_redirects(&self, _: Vec<crate::HostPort>) {}
+    fn set_redirects(&self, _: &str, _: Vec<crate::HostPort>) {}
     async fn host_network_port_declared(&self, _: u16) {}
     fn record_warning(&self, _: k8s_openapi::api::core::v1::ObjectReference, _: &'static str, message: String) {
         self.0.lock().push(message);

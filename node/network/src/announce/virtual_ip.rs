@@ -12,12 +12,12 @@ use tokio::time::Instant;
 
 use super::candidates::Fitness;
 use super::election::{Election, Outgoing};
-use super::expiring::expiring_address;
 use super::identity::id_of;
 use super::links::Link;
 use super::packets::{Mac, Sender};
 use super::socket::PacketSocket;
 use super::{AnnounceError, links, packets};
+use crate::kernel::extra_address::extra_address;
 use crate::kernel::netlink::{connect, step};
 
 /// The lifetime of the virtual IP on its interface. The kernel counts in seconds, and may remove it up to one second late.
@@ -200,7 +200,7 @@ impl VirtualIp {
     }
 
     fn request(&self, link: u32) -> AddressAddRequest {
-        expiring_address(&self.netlink, link, self.address, LABEL, LIFETIME_SECONDS)
+        extra_address(&self.netlink, link, self.address, LABEL, LIFETIME_SECONDS)
     }
 }
 

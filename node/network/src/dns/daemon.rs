@@ -15,7 +15,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::feed::{FULL, LOOPS, METRICS, READY, Update};
+use super::feed::{FULL, LOOPS, METRICS, READY, RESOLVERS, Update};
 use super::server::Server;
 use super::socket::Sockets;
 use super::{DnsError, metrics, probe, resolver};
@@ -96,7 +96,9 @@ async fn send_reports(server: &Server, mut to_agent: OwnedWriteHalf) -> std::con
     loop {
         tokio::time::sleep(METRICS_PERIOD).await;
         let is_full = server.was_full.swap(false, Ordering::Relaxed);
-        let state = format!("{LOOPS} {}\n{FULL} {is_full}\n", serde_json::json!(resolver::looping()));
+        let (loops, resolvers) =
+            (serde_json::json!(resolver::looping()), serde_json::json!(server.resolv_conf.states()));
+        let state = format!("{LOOPS} {loops}\n{RESOLVERS} {resolvers}\n{FULL} {is_full}\n");
         if state != reported {
             let _ = to_agent.write_all(state.as_bytes()).await;
             reported = state;

@@ -1,6 +1,7 @@
 //! The line-based protocol between the agent and the DNS process, over a pair of sockets.
 //!
-//! The agent sends lines of JSON, beginning with [`Settings`]. The DNS process sends [`READY`], [`METRICS`], [`LOOPS`], [`FULL`] and its
+//! The agent sends lines of JSON, beginning with [`Settings`]. The DNS process sends [`READY`], [`METRICS`], [`LOOPS`], [`RESOLVERS`],
+//! [`FULL`] and its
 //! log lines. Both sides always run the same binary, so the format need not be stable.
 
 use std::net::IpAddr;
@@ -21,6 +22,8 @@ pub(super) const METRICS: &str = "metrics";
 
 /// The first word of a line that lists, in JSON, the resolvers that are in a forwarding loop.
 pub(super) const LOOPS: &str = "loops";
+/// The first word of a line with the states of the host's resolvers.
+pub(super) const RESOLVERS: &str = "resolvers";
 
 /// The first word of a line that says, with `true` or `false`, whether new TCP connections are being closed because there are too many.
 pub(super) const FULL: &str = "full";

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::PORT;
 use super::resolver::Resolver;
+use super::resolver_check::ResolverState;
 
 /// The maximum number of DNS resolvers that are read from a `resolv.conf`.
 const MAX_RESOLVERS: usize = 8;
@@ -82,6 +83,11 @@ impl ResolvConf {
             }
         }
         cached.1.clone()
+    }
+
+    /// Returns the states of the resolvers that are in use, without reading the file.
+    pub(super) fn states(&self) -> Vec<ResolverState> {
+        self.cached.lock().1.iter().map(|resolver| resolver.state()).collect()
     }
 }
 

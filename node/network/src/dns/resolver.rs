@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::loops::LoopDetector;
 use super::metrics::{Metric, code_label};
+use super::resolver_check::ResolverState;
 use super::response::Transport;
 use super::stream;
 use super::tls::{TlsClient, Trust};
@@ -53,6 +54,7 @@ pub(super) struct Resolver {
     checking: AtomicBool,
     pub(super) loops: LoopDetector,
     probing_loop: AtomicBool,
+    has_responded: AtomicBool,
 }
 
 impl Resolver {
@@ -69,6 +71,7 @@ impl Resolver {
             checking: AtomicBool::new(false),
             loops: LoopDetector::default(),
             probing_loop: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
         })
     }
 
@@ -76,15 +79,21 @@ impl Resolver {
         self.fails.load(Relaxed) >= MAX_FAILS
     }
 
+    pub(super) fn state(&self) -> ResolverState {
+        let (is_down, has_responded) = (self.is_down(), self.has_responded.load(Relaxed));
+        ResolverState { address: self.address.ip(), is_down, has_responded }
+    }
+
     pub(super) async fn ask(self: &Arc<Self>, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let in_flight = self.loops.admit(query)?;
         if in_flight.is_suspicious {
-            self.suspect_loop(query, transport);
+            self.probe_question(query, transport);
         }
         let begun = Instant::now();
         match self.exchange(query, transport, QUERY_TIMEOUT).await {
             Ok(response) => {
                 self.fails.store(0, Relaxed);
+                self.has_responded.store(true, Relaxed);
                 let labels = ["forward", &self.address.to_string(), code_label(&response)];
                 Metric::ForwardDuration.observe(&labels, begun.elapsed().as_secs_f64());
                 Some(response)
@@ -103,10 +112,27 @@ impl Resolver {
         }
     }
 
+    /// Probes a question for as long as it loops, so that the loop is reported. One at a time is enough for that.
     fn suspect_loop(self: &Arc<Self>, query: &[u8], transport: Transport) {
         if !self.probing_loop.swap(true, Relaxed) {
             tokio::spawn(follow_loop(Arc::downgrade(self), self.address, query.to_vec(), transport));
         }
+    }
+
+    /// Probes a question with many copies once, so that it is cut off if it loops.
+    fn probe_question(self: &Arc<Self>, query: &[u8], transport: Transport) {
+        let Some(probe) = self.loops.begin_probe(query) else { return };
+        let (resolver, query) = (self.clone(), query.to_vec());
+        tokio::spawn(async move {
+            if resolver.comes_back(&probe, transport).await {
+                resolver.suspect_loop(&query, transport);
+            }
+        });
+    }
+
+    async fn comes_back(&self, probe: &[u8], transport: Transport) -> bool {
+        let _ = self.exchange(probe, transport, QUERY_TIMEOUT).await;
+        self.loops.end_probe(probe)
     }
 
     async fn exchange(&self, query: &[u8], transport: Transport, limit: Duration) -> std::io::Result<Vec<u8>> {
@@ -153,8 +179,7 @@ async fn follow_loop(resolver: Weak<Resolver>, address: SocketAddr, suspect: Vec
     while let Some(resolver) = resolver.upgrade()
         && let Some(probe) = resolver.loops.begin_probe(&suspect)
     {
-        let _ = resolver.exchange(&probe, transport, QUERY_TIMEOUT).await;
-        if !resolver.loops.end_probe() {
+        if !resolver.comes_back(&probe, transport).await {
             break;
         }
         if !std::mem::replace(&mut is_listed, true) {

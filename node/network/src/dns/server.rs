@@ -48,7 +48,7 @@ pub(super) struct Server {
     own: Vec<IpAddr>,
     custom: RwLock<Custom>,
     nodes: RwLock<NodeNames>,
-    resolv_conf: ResolvConf,
+    pub(super) resolv_conf: ResolvConf,
     host: Forwarder,
     forwarded: Arc<Slots>,
     /// The tasks of forwarded queries and of TCP connections.

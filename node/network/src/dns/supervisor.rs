@@ -20,9 +20,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::custom::Files;
-use super::feed::{FULL, Feed, LOOPS, METRICS, READY, Settings, Update};
+use super::feed::{FULL, Feed, LOOPS, METRICS, READY, RESOLVERS, Settings, Update};
 use super::node_names::NodeAddresses;
 use super::probe::{ProbeError, probe};
+use super::resolver_check::{ResolverCheck, ResolverState};
 use super::socket::Sockets;
 use super::{CustomDns, DnsConfig, DnsError, PORT, config_map, host_resolv_conf, metrics, process, zone};
 use crate::checkpoint::Checkpoint;
@@ -64,6 +65,8 @@ pub(crate) struct Sources<'a> {
     pub(crate) check: Check,
     /// The check for forwarding loops, which leave the node Ready because the cluster's own names still resolve.
     pub(crate) loop_check: Check,
+    /// The check for resolvers that do not respond, which leaves it Ready for the same reason.
+    pub(crate) resolver_check: Check,
     /// The check for names that get SERVFAIL because of `coredns-custom`. It leaves the node Ready too.
     pub(crate) config_check: Check,
 }
@@ -106,6 +109,7 @@ pub(crate) struct Supervisor {
     saved_custom: Checkpoint,
     /// The addresses at which the cluster DNS is currently failing.
     failing: Mutex<BTreeSet<SocketAddr>>,
+    resolver_check: Mutex<ResolverCheck>,
 }
 
 /// The sockets on which the cluster DNS listens at one of its addresses.
@@ -115,8 +119,15 @@ struct Listener {
     address: SocketAddr,
     /// The DNS processes that earlier runs of the agent started, and that still serve this listener's sockets.
     former: Mutex<Vec<Process>>,
-    /// The resolvers that the DNS process has found in a forwarding loop.
-    loops: Mutex<Vec<String>>,
+    upstream: Mutex<Upstream>,
+}
+
+/// What a DNS process has reported about the resolvers.
+#[derive(Clone, Default)]
+struct Upstream {
+    /// The resolvers that are in a forwarding loop.
+    loops: Vec<String>,
+    of_host: Vec<ResolverState>,
 }
 
 impl Supervisor {
@@ -144,11 +155,12 @@ impl Supervisor {
                 address: sockets.udp.local_addr().map_err(DnsError::Start)?,
                 sockets,
                 former: Mutex::new(former),
-                loops: Mutex::default(),
+                upstream: Mutex::default(),
             });
         }
         let saved_custom = Checkpoint::new(&config.agent_dir, "coredns-custom.json");
         Ok(Supervisor {
+            resolver_check: Mutex::new(ResolverCheck::load(Checkpoint::new(&config.agent_dir, "resolvers.json"))),
             config,
             zone,
             listeners,
@@ -227,12 +239,12 @@ impl Supervisor {
         let new = Process::of(pid.ok_or(ProcessError::Exited(String::new()))?)?;
         let (from, to) = connection.into_split();
         let mut log = Log::new(from);
-        let on_loops = |resolvers: Vec<String>| {
-            *listener.loops.lock() = resolvers;
-            self.report_loops(&sources.loop_check);
+        let on_report = |upstream: &Upstream| {
+            listener.upstream.lock().clone_from(upstream);
+            self.report_upstream(sources);
         };
         let watch = async {
-            match timeout(START_TIMEOUT, log.read(&on_loops)).await {
+            match timeout(START_TIMEOUT, log.read(&on_report)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(ended)) => return ended,
                 Err(_) => return ProcessError::NotReady,
@@ -240,7 +252,7 @@ impl Supervisor {
             tracing::info!(address = %listener.address, pid = new.pid(), "cluster DNS is ready");
             tokio::spawn(process::end(std::mem::take(&mut *listener.former.lock())));
             tokio::select! {
-                Err(ended) = log.read(&on_loops) => ended,
+                Err(ended) = log.read(&on_report) => ended,
                 silent = self.probe(listener.address, sources) => ProcessError::Probe(silent),
             }
         };
@@ -259,9 +271,12 @@ impl Supervisor {
         Err(ended)
     }
 
-    fn report_loops(&self, check: &Check) {
-        let resolvers: BTreeSet<String> = self.listeners.iter().flat_map(|one| one.loops.lock().clone()).collect();
-        check.fail_each(resolvers.iter().map(|resolver| {
+    fn report_upstream(&self, sources: &Sources<'_>) {
+        let all = Vec::from_iter(self.listeners.iter().map(|one| one.upstream.lock().clone()));
+        let states = Vec::from_iter(all.iter().flat_map(|one| one.of_host.iter().copied()));
+        self.resolver_check.lock().update(&states, &sources.resolver_check);
+        let resolvers: BTreeSet<&String> = all.iter().flat_map(|one| &one.loops).collect();
+        sources.loop_check.fail_each(resolvers.iter().map(|resolver| {
             let cause = format!("the resolver {resolver} sends the queries of the cluster DNS back to it, in a loop");
             (cause, "let it forward only the cluster's domain to the cluster DNS, or name another resolver in --resolv-conf or coredns-custom")
         }));
@@ -338,21 +353,31 @@ struct Log {
     lines: tokio::io::Lines<BufReader<OwnedReadHalf>>,
     last_words: String,
     full: Option<Full>,
+    upstream: Upstream,
 }
 
 impl Log {
     fn new(from: OwnedReadHalf) -> Log {
-        Log { lines: BufReader::new(from).lines(), last_words: String::new(), full: None }
+        Log {
+            lines: BufReader::new(from).lines(),
+            last_words: String::new(),
+            full: None,
+            upstream: Upstream::default(),
+        }
     }
 
     /// Forwards the DNS process's output lines to the agent's log, until the process reports that it is ready. Fails if the process exits
     /// first.
-    async fn read(&mut self, on_loops: &(dyn Fn(Vec<String>) + Sync)) -> Result<(), ProcessError> {
+    async fn read(&mut self, on_report: &(dyn Fn(&Upstream) + Sync)) -> Result<(), ProcessError> {
         while let Ok(Some(line)) = self.lines.next_line().await {
             match line.trim().split_once(' ') {
                 _ if line == READY => return Ok(()),
                 Some((METRICS, counts)) => metrics::add(counts),
-                Some((LOOPS, resolvers)) => on_loops(serde_json::from_str(resolvers).unwrap_or_default()),
+                Some((LOOPS, resolvers)) => self.upstream.loops = serde_json::from_str(resolvers).unwrap_or_default(),
+                Some((RESOLVERS, states)) => {
+                    self.upstream.of_host = serde_json::from_str(states).unwrap_or_default();
+                    on_report(&self.upstream);
+                }
                 Some((FULL, "true")) => self.full = self.full.take().or_else(|| Some(Full::new(TCP_PORT))),
                 Some((FULL, _)) => self.full = None,
                 Some(("TRACE" | "DEBUG", text)) => tracing::debug!("DNS process: {text}"),

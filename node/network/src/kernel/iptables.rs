@@ -75,7 +75,7 @@ async fn change(family: IpFamily, verb: &str, [table, chain, rule]: [&str; 3]) -
 }
 
 /// Returns whether a chain that Xebec does not own has a rule, given as table, chain and rule.
-async fn has(family: IpFamily, rule: [&str; 3]) -> Result<bool, NetworkError> {
+pub(crate) async fn has(family: IpFamily, rule: [&str; 3]) -> Result<bool, NetworkError> {
     Ok(change(family, "-C", rule).await?.status.success())
 }
 
@@ -139,6 +139,8 @@ impl<'a> Saved<'a> {
         for line in text.lines() {
             if let Some(name) = line.strip_prefix('*') {
                 table = name;
+            } else if let Some((chain, _)) = line.strip_prefix(':').and_then(|l| l.split_once(' ')) {
+                saved.0.entry((table, chain)).or_default();
             } else if let Some((chain, rule)) = line.strip_prefix("-A ").and_then(|l| l.split_once(' ')) {
                 saved.0.entry((table, chain)).or_default().push(rule);
             }
@@ -149,6 +151,11 @@ impl<'a> Saved<'a> {
     pub(crate) fn rules<'s>(&'s self, table: &'s str, chain: &'s str) -> &'s [&'s str] {
         let chains: &BTreeMap<(&str, &str), Vec<&str>> = &self.0;
         chains.get(&(table, chain)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the names of a table's chains.
+    pub(crate) fn chains(&self, table: &str) -> impl Iterator<Item = &'a str> {
+        self.0.keys().filter(move |(of, _)| *of == table).map(|(_, chain)| *chain)
     }
 
     /// Returns whether this `iptables-save` output has `rule` in one of the chains that Xebec does not own. `rule` holds the table, the
@@ -170,22 +177,19 @@ impl<'a> Saved<'a> {
             Some("DROP" | "REJECT") => true,
             Some(other) => self
                 .catch_all(other)
-                .is_some_and(|end| !self.rules("filter", other)[..end].iter().any(|rule| rule.ends_with("-j RETURN"))),
+                .is_some_and(|end| !self.rules("filter", other)[..end].iter().any(|rule| may_return(rule))),
             None => false,
         })
     }
 
-    /// Returns the index of the rule in one of the host's chains that no packet gets past.
+    /// Returns the index of the rule in one of the host's chains of the table `nat` that no packet gets past.
     fn final_rule(&self, table: &str, chain: &str) -> Option<usize> {
-        if table == "filter" {
-            return self.catch_all(chain);
-        }
         self.rules(table, chain)
             .iter()
             .position(|rule| matches!(unconditional_target(rule), Some("ACCEPT" | "RETURN" | "DNAT")))
     }
 
-    /// Returns whether `jump`, which leads from one of the host's chains to Xebec's, comes after the owner's specific rules, before a
+    /// Returns whether `jump`, which leads from one of the host's `nat` chains to Xebec's, comes after the owner's specific rules, before a
     /// catch-all, and nowhere else. The owner's rules thus apply first, even those appended later, as by `ufw enable`.
     pub(crate) fn is_behind_owner(&self, jump: [&str; 3]) -> bool {
         let [table, chain, _] = jump;
@@ -211,12 +215,8 @@ impl<'a> Saved<'a> {
 
     /// Returns whether one of these rules of the table `nat` can change a destination, directly or in a chain that it leads to.
     fn translates(&self, rules: &[&str]) -> bool {
-        rules.iter().any(|rule| {
-            // A quoted comment may contain any word.
-            let words = rule.split('"').step_by(2).flat_map(str::split_whitespace);
-            let target = words.skip_while(|word| !matches!(*word, "-j" | "-g")).nth(1);
-            target.is_some_and(|to| matches!(to, "DNAT" | "REDIRECT") || self.translates(self.rules("nat", to)))
-        })
+        let mut targets = rules.iter().filter_map(|rule| target(rule));
+        targets.any(|to| matches!(to, "DNAT" | "REDIRECT") || self.translates(self.rules("nat", to)))
     }
 
     /// Returns whether `jump` is present, and comes before every rule that can change a destination. It need not be the first rule, because
@@ -239,16 +239,28 @@ impl<'a> Saved<'a> {
     /// Returns whether a chain consists of the `desired` rules. Only the number of rules and their `-j` targets are compared, because
     /// iptables prints the other parts differently from how they were written.
     pub(crate) fn matches(&self, table: &str, chain: &str, desired: &[String]) -> bool {
-        fn target(rule: &str) -> Option<&str> {
-            rule.split(' ').skip_while(|word| *word != "-j").nth(1)
-        }
         let found = self.rules(table, chain).iter().map(|rule| target(rule));
         found.eq(desired.iter().map(|rule| target(rule)))
     }
 }
 
+/// Returns the words of a rule without its quoted texts, which may contain any word.
+pub(crate) fn words(rule: &str) -> impl Iterator<Item = &str> {
+    rule.split('"').step_by(2).flat_map(str::split_whitespace)
+}
+
+/// Returns the target or chain to which a rule jumps or goes.
+pub(crate) fn target(rule: &str) -> Option<&str> {
+    words(rule).skip_while(|word| !matches!(*word, "-j" | "-g")).nth(1)
+}
+
+/// Returns whether a rule can make a packet leave its chain without a verdict.
+pub(crate) fn may_return(rule: &str) -> bool {
+    target(rule) == Some("RETURN") || words(rule).any(|word| word == "-g")
+}
+
 /// The target of a rule that matches every packet.
-fn unconditional_target(rule: &str) -> Option<&str> {
+pub(crate) fn unconditional_target(rule: &str) -> Option<&str> {
     let rest = match rule.strip_prefix("-m comment --comment ") {
         Some(quoted) if quoted.starts_with('"') => quoted[1..].split_once("\" ")?.1,
         Some(word) => word.split_once(' ')?.1,

@@ -13,7 +13,7 @@ use rtnetlink::{Error, Handle, LinkBridge, LinkBridgePort, LinkUnspec, RouteMess
 
 use super::dns_addresses::LOOPBACK;
 use super::plan::Plan;
-use super::{BRIDGE, api_probe, cni, sysctls};
+use super::{BRIDGE, cni, probe_pod, sysctls};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Address, Link, Observed, step};
@@ -114,7 +114,7 @@ pub(super) async fn reconcile(
 /// be applied. `recorded` holds the names of the pods' network devices.
 fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: &BTreeSet<String>) -> Vec<Repair> {
     let is_port = |link: &&Link| match link.bridge {
-        Some(index) => index == bridge.index && link.name != api_probe::DEVICE,
+        Some(index) => index == bridge.index && !probe_pod::DEVICES.contains(&link.name.as_str()),
         None => link.name.starts_with(POD_DEVICE) && recorded.contains(&link.name),
     };
     let ports: Vec<&Link> = observed.links.iter().filter(is_port).collect();

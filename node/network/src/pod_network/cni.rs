@@ -3,14 +3,12 @@
 //! This module must not know the kernel's state.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use file_util::atomic_file;
-use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use super::plan::{Plan, nth_address};
+use super::plan::Plan;
 use super::{BRIDGE, NetworkConfig, cni_conf_dir};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
@@ -21,12 +19,6 @@ const FILE_NAME: &str = "10-xebec.conflist";
 const NETWORK_NAME: &str = "xebec";
 /// The data directory of the host-local IPAM plugin, inside the agent's directory.
 const IPAM_DIR: &str = "cni";
-/// How many other pod IPs must be free for [`spare_address`] to return an unused pod IP. The margin lets at least this many pods start
-/// before the host-local IPAM plugin allocates the returned address.
-const SPARE_MARGIN: usize = 8;
-/// The maximum number of host bits of a pod CIDR that [`spare_address`] considers when it searches for a free address. In a larger range,
-/// only the first addresses are searched.
-const SPARE_SEARCH_BITS: u8 = 10;
 
 /// Renders the CNI configuration without chained plugins. The node's own rules, and not CNI, handle host ports and masquerading.
 fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
@@ -114,19 +106,9 @@ pub(super) fn recorded_devices(results: &Path) -> BTreeSet<String> {
     names.flatten().collect()
 }
 
-/// Returns the free address that the host-local IPAM plugin would allocate last as it cycles through the range, or `None` if the range is
-/// nearly full. `index` is the position of the range among the node's podCIDRs.
-pub(super) fn spare_address(agent_dir: &Path, index: usize, cidr: IpNet) -> Option<IpAddr> {
-    let leases = agent_dir.join(IPAM_DIR).join(NETWORK_NAME);
-    let bits = (cidr.max_prefix_len() - cidr.prefix_len()).min(SPARE_SEARCH_BITS);
-    let mut order: Vec<IpAddr> = (2..(1 << bits) - 1).map(|n| nth_address(cidr, n)).collect();
-    let last = std::fs::read_to_string(leases.join(format!("last_reserved_ip.{index}")));
-    let last: Option<IpAddr> = last.ok().and_then(|text| text.trim().parse().ok());
-    let position = order.iter().position(|address| Some(*address) == last);
-    order.rotate_left(position.unwrap_or(0));
-    let is_free = |address: &IpAddr| Some(*address) != last && !leases.join(address.to_string()).exists();
-    let mut free = order.into_iter().rev().filter(is_free);
-    free.next().filter(|_| free.nth(SPARE_MARGIN).is_some())
+/// Returns the directory in which the IPAM plugin `host-local` has a file for each address that is in use.
+pub(super) fn leases(agent_dir: &Path) -> PathBuf {
+    agent_dir.join(IPAM_DIR).join(NETWORK_NAME)
 }
 
 #[cfg(test)]
@@ -150,23 +132,5 @@ mod tests {
             let found = chained(&json!({"plugins": old}), is_installed);
             assert_eq!(Value::from(found), expected, "{old} {is_installed}");
         }
-    }
-
-    #[test]
-    fn source_ip_for_the_api_probe_is_the_free_pod_ip_that_ipam_would_allocate_last() {
-        let directory = tempfile::tempdir().unwrap();
-        let leases = directory.path().join("cni/xebec");
-        std::fs::create_dir_all(&leases).unwrap();
-        let spare = || {
-            let found = spare_address(directory.path(), 0, "10.42.0.0/24".parse().unwrap());
-            found.map(|address| address.to_string())
-        };
-        let lease = |last: u8| std::fs::write(leases.join(format!("10.42.0.{last}")), "").unwrap();
-        assert_eq!(spare().unwrap(), "10.42.0.254");
-        std::fs::write(leases.join("last_reserved_ip.0"), "10.42.0.253").unwrap();
-        (251..=253).for_each(lease);
-        assert_eq!(spare().unwrap(), "10.42.0.250");
-        (2..=245).for_each(lease);
-        assert_eq!(spare(), None);
     }
 }

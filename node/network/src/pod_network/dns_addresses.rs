@@ -8,10 +8,12 @@ use std::net::IpAddr;
 use rtnetlink::Handle;
 
 use crate::error::NetworkError;
+use crate::kernel::extra_address::{FOREVER, extra_address};
 use crate::kernel::netlink::{Address, addresses, step};
 
 /// The index of `lo` in every network namespace.
 pub(super) const LOOPBACK: u32 = 1;
+const LABEL: &str = "xebec-dns";
 
 /// Adds the cluster DNS addresses to the loopback device if `is_served`. Otherwise removes them, since they would keep queries from
 /// reaching another server.
@@ -20,7 +22,7 @@ pub(super) async fn reconcile(handle: &Handle, ips: &[IpAddr], is_served: bool) 
     for &ip in ips {
         let address = Address { device: LOOPBACK, address: ip.into() };
         let (changed, action) = match (is_served, found.contains(&address)) {
-            (true, false) => (address.add(handle).await, "add"),
+            (true, false) => (add(handle, ip).await, "add"),
             (false, true) => (address.remove(handle).await, "remove"),
             _ => continue,
         };
@@ -28,4 +30,17 @@ pub(super) async fn reconcile(handle: &Handle, ips: &[IpAddr], is_served: bool) 
         tracing::info!(%ip, action, "changed the cluster DNS address on lo");
     }
     Ok(())
+}
+
+/// Marks those of the addresses that the node already has as Xebec's. Version 0.6 has not, and the kernel would send from them.
+pub(super) async fn mark(handle: &Handle, ips: &[IpAddr]) -> Result<(), NetworkError> {
+    let found = addresses(handle).await?;
+    for &ip in ips.iter().filter(|ip| found.contains(&Address { device: LOOPBACK, address: (**ip).into() })) {
+        add(handle, ip).await.map_err(step(format!("mark the cluster DNS address {ip} on lo")))?;
+    }
+    Ok(())
+}
+
+async fn add(handle: &Handle, ip: IpAddr) -> Result<(), rtnetlink::Error> {
+    extra_address(handle, LOOPBACK, ip, LABEL, FOREVER).replace().execute().await
 }

@@ -1,4 +1,4 @@
-//! The health check `dns-from-pods`. The probe of the API also sends one query to the cluster DNS, because a firewall can block or divert
+//! The health check `dns-from-pods`. A probe pod sends a query to the cluster DNS, because a firewall can block or divert
 //! that for pods while the node's own queries pass.
 
 use std::io;
@@ -11,18 +11,18 @@ use hickory_proto::rr::{Name, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of unanswered queries in a row after which the check fails.
-const FAILURE_THRESHOLD: u32 = 5;
+use super::probes::FAILURE_THRESHOLD;
 
-pub(crate) struct DnsProbe {
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct DnsProbe {
     check: Check,
     query: Vec<u8>,
     failures: u32,
 }
 
 impl DnsProbe {
-    pub(crate) fn new(check: Check, cluster_domain: &str) -> DnsProbe {
+    pub(super) fn new(check: Check, cluster_domain: &str) -> DnsProbe {
         // The DNS neither forwards nor counts this query.
         let zone = Name::from_ascii(format!("{cluster_domain}.")).unwrap_or_else(|_| Name::root());
         let mut query = Message::query();

@@ -26,12 +26,20 @@ use crate::report::{POLL_PERIOD, report};
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reconciles the pod network forever. Fails only if netlink cannot be opened or the configuration is unusable.
-pub(crate) async fn run(config: &NetworkConfig, pod_mtu: PodMtu<'_>, check: &Check) -> Result<(), NetworkError> {
+/// `firewall_check` reports what only the firewall's owner can fix, and leaves the node Ready.
+pub(crate) async fn run(
+    config: &NetworkConfig,
+    pod_mtu: PodMtu<'_>,
+    check: &Check,
+    firewall_check: &Check,
+) -> Result<(), NetworkError> {
     let mut reconciler = Reconciler::new(config, pod_mtu)?;
+    dns_addresses::mark(&reconciler.handle, &config.cluster_dns).await?;
     let mut links = LinkWatch::new()?;
     loop {
         let begun = Instant::now();
         let done = report(check, reconciler.round()).await;
+        firewall_check.fail_each(reconciler.firewall_problems.iter().cloned());
         tokio::select! {
             // The second round is for a pod that was being set up: the runtime has not recorded its device yet.
             () = links.changed() => reconciler.device_rounds = 2,
@@ -47,6 +55,7 @@ pub(crate) async fn run(config: &NetworkConfig, pod_mtu: PodMtu<'_>, check: &Che
 /// Reconciles only IP forwarding and the cluster DNS addresses, for a node without a podCIDR or whose pod network another provider sets up.
 pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result<(), NetworkError> {
     let handle = connect()?;
+    dns_addresses::mark(&handle, &config.cluster_dns).await?;
     loop {
         let round = async {
             config.families().into_iter().try_for_each(sysctls::allow_routing)?;
@@ -80,6 +89,7 @@ struct Reconciler<'a> {
     device_rounds: u8,
     rules_due: bool,
     firewall_due: bool,
+    firewall_problems: Vec<firewall::Problem>,
     firewalld_due: bool,
     /// The MTU for pods as of the last reconciliation.
     mtu: Option<u32>,
@@ -99,6 +109,7 @@ impl<'a> Reconciler<'a> {
             device_rounds: 1,
             rules_due: true,
             firewall_due: true,
+            firewall_problems: Vec::new(),
             mtu: None,
         })
     }
@@ -146,10 +157,11 @@ impl<'a> Reconciler<'a> {
     async fn firewall(&mut self) -> Result<(), NetworkError> {
         self.firewall_due |= self.firewall.take();
         if self.firewall_due {
+            let mut problems = Vec::new();
             for subnet in &self.plan.subnets {
-                firewall::reconcile(subnet).await?;
+                problems.extend(firewall::reconcile(subnet).await?);
             }
-            self.firewall_due = false;
+            (self.firewall_problems, self.firewall_due) = (problems, false);
         }
         Ok(())
     }

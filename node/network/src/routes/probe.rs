@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,12 +18,13 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::plan::{Candidate, Finding, Findings, Path, Peer};
+use super::plan::{Candidate, Finding, Findings, Path, Peer, State};
 use super::survey::{Survey, TIMEOUT};
 use super::vxlan;
 use crate::checkpoint::Checkpoint;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
+use crate::probe_directory::ProbeDirectory;
 
 /// The UDP port on which nodes send each other connectivity probes and answer them.
 pub(crate) const PORT: u16 = cluster_settings::ports::PROBES;
@@ -39,7 +41,8 @@ const MAX_PER_SECOND: usize = 64;
 /// The size of the probe socket's buffer. Packets to a node that is down wait in it until ARP gives up, and must not block others.
 const BUFFER_BYTES: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"xbp1";
-const MESSAGE_BYTES: usize = 14;
+/// The size of a message. Version 0.6 sends and reads only the first 14 bytes.
+const MESSAGE_BYTES: usize = 30;
 /// The value of `kind` that marks a connectivity probe message between nodes as an answer. Any other value marks a probe, and identifies
 /// the network path over which it was sent.
 const ANSWER: u8 = 0;
@@ -66,6 +69,8 @@ struct Message {
     kind: u8,
     option: u8,
     nonce: u64,
+    /// In an answer, the address of the node's probe pod.
+    probe_pod: Option<IpAddr>,
 }
 
 impl Message {
@@ -80,8 +85,10 @@ impl Message {
 
     fn parse(bytes: &[u8]) -> Option<Message> {
         let ([kind, option], rest) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
-        let nonce = u64::from_be_bytes(*rest.first_chunk()?);
-        Some(Message { kind: *kind, option: *option, nonce })
+        let (nonce, rest) = rest.split_first_chunk()?;
+        let probe_pod = rest.first_chunk::<16>().map(|octets| Ipv6Addr::from(*octets).to_canonical());
+        let probe_pod = probe_pod.filter(|address| !address.is_unspecified());
+        Some(Message { kind: *kind, option: *option, nonce: u64::from_be_bytes(*nonce), probe_pod })
     }
 
     /// Builds the IP packet of a connectivity probe or its answer. The packet is padded to `size` bytes, and must not be fragmented.
@@ -96,6 +103,11 @@ impl Message {
         let total = u16::try_from(size).unwrap_or(u16::MAX).max(header_bytes + 8 + MESSAGE_BYTES as u16);
         let (length, port) = ((total - header_bytes).to_be_bytes(), PORT.to_be_bytes());
         let source = FIRST_SOURCE_PORT | RandomState::new().hash_one(self.nonce) as u16;
+        let probe_pod = match self.probe_pod {
+            Some(IpAddr::V4(address)) => address.to_ipv6_mapped(),
+            Some(IpAddr::V6(address)) => address,
+            None => Ipv6Addr::UNSPECIFIED,
+        };
         let mut udp = [
             &source.to_be_bytes()[..],
             &port,
@@ -104,6 +116,7 @@ impl Message {
             &MAGIC,
             &[self.kind, self.option],
             &self.nonce.to_be_bytes(),
+            &probe_pod.octets(),
         ]
         .concat();
         // The padding is zeros, which add nothing to the sum.
@@ -205,6 +218,7 @@ struct Prober {
     /// its pod CIDR that contains the address.
     senders: BTreeMap<IpAddr, (String, IpNet)>,
     random: RandomState,
+    probe_pods: Arc<ProbeDirectory>,
 }
 
 impl Prober {
@@ -223,6 +237,8 @@ impl Prober {
             }
             self.surveys.insert(name, kept.unwrap_or_else(|| Survey::new(peer, finding, now)));
         }
+        let is_ready = |name: &String| self.surveys.get(name).is_some_and(|survey| survey.peer.is_ready);
+        self.probe_pods.others.lock().retain(|(name, _), _| is_ready(name));
     }
 
     /// Sends the probe packets that are due to test the network paths to other nodes. The node whose probes are the most overdue comes
@@ -235,8 +251,11 @@ impl Prober {
         for survey in due.into_iter().take(MAX_PER_SECOND) {
             let nonce = self.random.hash_one((now, &survey.peer.name));
             let probes = survey.advance(now, period, nonce).to_vec();
+            if matches!(survey.finding.state, State::Silent | State::Broken) {
+                self.probe_pods.others.lock().retain(|(name, _), _| *name != survey.peer.name);
+            }
             for (option, by) in (0..).zip(probes) {
-                let message = Message { kind: Message::kind_of(by.path), option, nonce: survey.nonce };
+                let message = Message { kind: Message::kind_of(by.path), option, nonce: survey.nonce, probe_pod: None };
                 for pods in &survey.peer.pod_cidrs {
                     self.sockets.send(&survey.peer, *pods, by, message);
                 }
@@ -247,7 +266,11 @@ impl Prober {
     fn handle(&mut self, message: Message, from: IpAddr) -> Option<()> {
         let (name, pods) = self.senders.get(&from)?;
         let survey = self.surveys.get_mut(name)?;
+        let family = IpFamily::of(from);
         if message.kind == ANSWER {
+            if message.nonce == survey.nonce && survey.peer.is_ready {
+                self.probe_pods.record(name, family, message.probe_pod.filter(|address| pods.contains(address)));
+            }
             survey.answer(message.nonce, message.option.into(), from.is_ipv4());
             return Some(());
         }
@@ -255,7 +278,8 @@ impl Prober {
         // Behind NAT the probe does not tell which address leads back: each gets the answer.
         for by in &survey.peer.candidates {
             if Message::kind_of(by.path) == message.kind {
-                let answer = Message { kind: ANSWER, ..message };
+                let answer =
+                    Message { kind: ANSWER, probe_pod: family.address(&self.probe_pods.own.lock()), ..message };
                 self.sockets.send(&survey.peer, *pods, Candidate { mtu: 0, ..*by }, answer);
             }
         }
@@ -269,8 +293,9 @@ pub(super) async fn run(
     mut targets: watch::Receiver<Targets>,
     findings: &watch::Sender<Findings>,
     checkpoint: &Checkpoint,
+    probe_pods: Arc<ProbeDirectory>,
 ) -> Result<(), NetworkError> {
-    let (mut prober, mut tick) = (Prober::default(), Instant::now());
+    let (mut prober, mut tick) = (Prober { probe_pods, ..Prober::default() }, Instant::now());
     loop {
         tokio::select! {
             Ok(()) = targets.changed() => {
@@ -324,8 +349,17 @@ async fn record(prober: &Prober, findings: &watch::Sender<Findings>, checkpoint:
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::State;
     use super::*;
+
+    #[test]
+    fn answer_names_the_probe_pod_unless_it_is_of_version_0_6() {
+        for pod in ["10.42.1.254", "fd42::3fe"].map(|text| text.parse::<IpAddr>().unwrap()) {
+            let packet = Message { kind: ANSWER, option: 1, nonce: 7, probe_pod: Some(pod) }.packet(pod, pod, 0);
+            let bytes = &packet[packet.len() - MESSAGE_BYTES..];
+            let parse = |bytes| Message::parse(bytes).map(|message| (message.nonce, message.probe_pod));
+            assert_eq!([parse(bytes), parse(&bytes[..14])], [Some((7, Some(pod))), Some((7, None))]);
+        }
+    }
 
     #[test]
     fn a_node_in_a_large_cluster_sends_about_one_probe_per_second_to_test_paths_to_other_nodes() {

@@ -1,14 +1,14 @@
 //! Configures the WireGuard device through the program `wg`, with this node's key and a peer for each other node.
 //!
-//! The endpoint of a peer with a recent handshake is not changed, because the kernel learns the address of a node behind NAT from that
-//! node's packets. This module must not know about routes.
+//! The endpoint of a peer that sends is changed only if its node has lost that address, because the kernel learns the address of a node
+//! behind NAT from that node's packets. This module must not know about routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use file_util::atomic_file;
 use ipnet::IpNet;
@@ -31,8 +31,8 @@ pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
 pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The WireGuard keepalive interval. It keeps a NAT's mapping open, and lets the node behind the NAT send first.
 const KEEPALIVE_SECONDS: &str = "25";
-/// The number of seconds without a handshake after which a WireGuard session ends.
-const SESSION_SECONDS: u64 = 180;
+/// How long a peer may send nothing, which is two of its keepalives, before its session counts as ended.
+const MAX_SILENCE: Duration = Duration::from_secs(55);
 
 /// Returns whether `text` is a WireGuard key: 32 bytes in canonical base64. Only text that passes this check is written to the WireGuard
 /// configuration as a key.
@@ -66,6 +66,15 @@ pub(super) struct WireGuard {
     pub(super) public_key: String,
     /// When this node last tried another address for each WireGuard peer that has completed no handshake.
     rotated: Instant,
+    /// What the last round has seen of each peer, by its key.
+    seen: BTreeMap<String, Seen>,
+}
+
+struct Seen {
+    endpoints: Vec<IpAddr>,
+    received_bytes: u64,
+    /// When `received_bytes` was first seen.
+    heard_at: Instant,
 }
 
 impl WireGuard {
@@ -80,7 +89,7 @@ impl WireGuard {
             written.map_err(|error| NetworkError::File { action: "cannot write", path, source: error.source })?;
         }
         let public_key = wg(&["pubkey"], &private_key).await?;
-        Ok(WireGuard { private_key, public_key, rotated: Instant::now() })
+        Ok(WireGuard { private_key, public_key, rotated: Instant::now(), seen: BTreeMap::new() })
     }
 
     /// Updates the kernel's WireGuard peers that differ from `peers`, and removes all others if `prune` is set. Returns whether any peer
@@ -98,18 +107,22 @@ impl WireGuard {
             self.rotated = Instant::now();
         }
         let (mut keys, mut awaits_handshake) = (BTreeSet::from([self.public_key.as_str()]), false);
+        let (mut before, mut removed) = (std::mem::take(&mut self.seen), Vec::new());
         for peer in peers {
             // Of two nodes with one key only the first is reached; the other shows as broken.
             let Some(key) = peer.public_key.as_deref().filter(|key| keys.insert(key)) else {
                 continue;
             };
             let found = found.get(key);
-            awaits_handshake |= found.is_none_or(|found| !found.has_session);
+            let (seen, step) = next_step(peer, found, before.remove(key), rotate, Instant::now());
+            self.seen.insert(key.to_owned(), seen);
+            awaits_handshake |= step != Step::Keep;
             if prune || found.is_none() {
-                text.extend(section(key, peer, found, rotate));
+                removed.extend((step == Step::Renew).then_some(key));
+                text.extend(section(key, peer, found, step));
             }
         }
-        for stale in found.keys().filter(|key| prune && !keys.contains(*key)) {
+        for stale in found.keys().copied().filter(|key| prune && !keys.contains(key)).chain(removed) {
             wg(&["set", DEVICE, "peer", stale, "remove"], "").await?;
         }
         if !text.is_empty() {
@@ -123,33 +136,66 @@ impl WireGuard {
 struct Found {
     endpoint: Option<SocketAddr>,
     allowed: BTreeSet<IpNet>,
-    has_session: bool,
+    has_shaken_hands: bool,
+    received_bytes: u64,
     has_keepalive: bool,
 }
 
 impl Found {
     fn parse(fields: Vec<&str>) -> Option<(&str, Found)> {
-        let [key, _, endpoint, allowed, handshake, _, _, keepalive] = fields[..] else {
+        let [key, _, endpoint, allowed, handshake, received, _, keepalive] = fields[..] else {
             return None;
         };
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let found = Found {
             endpoint: endpoint.parse().ok(),
             allowed: allowed.split(',').filter_map(|cidr| cidr.parse().ok()).collect(),
-            has_session: handshake.parse().is_ok_and(|at| now.abs_diff(at) < SESSION_SECONDS),
+            has_shaken_hands: handshake != "0",
+            received_bytes: received.parse().ok()?,
             has_keepalive: keepalive == KEEPALIVE_SECONDS,
         };
         Some((key, found))
     }
 }
 
+/// What happens to a peer in one round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Keep,
+    /// It has no session, but its endpoint has not had its time yet.
+    Wait,
+    NextEndpoint,
+    /// It is removed and added again, because the kernel rejects its handshakes if its clock has gone back.
+    Renew,
+}
+
+/// Decides by the monotonic clock alone, since the time of the last handshake says nothing after this machine's clock has jumped.
+fn next_step(peer: &Peer, found: Option<&Found>, before: Option<Seen>, rotate: bool, now: Instant) -> (Seen, Step) {
+    let received_bytes = found.map_or(0, |found| found.received_bytes);
+    let unchanged = before.as_ref().filter(|before| before.received_bytes == received_bytes);
+    let heard_at = unchanged.map_or(now, |before| before.heard_at);
+    let has_lost = |ip| before.is_some_and(|before| before.endpoints.contains(&ip)) && !peer.endpoints.contains(&ip);
+    let has_shaken_hands = found.is_some_and(|found| found.has_shaken_hands);
+    let step = match found.and_then(|found| found.endpoint) {
+        None => Step::NextEndpoint,
+        Some(current) if has_lost(current.ip()) => Step::NextEndpoint,
+        _ if has_shaken_hands && now - heard_at < MAX_SILENCE => Step::Keep,
+        _ if has_shaken_hands => Step::Renew,
+        _ if rotate => Step::NextEndpoint,
+        _ => Step::Wait,
+    };
+    (Seen { endpoints: peer.endpoints.clone(), received_bytes, heard_at }, step)
+}
+
 /// Returns the WireGuard configuration section for a peer, or `None` if the kernel's configuration is already up to date.
-fn section(key: &str, peer: &Peer, found: Option<&Found>, rotate: bool) -> Option<String> {
+fn section(key: &str, peer: &Peer, found: Option<&Found>, step: Step) -> Option<String> {
     let current = found.and_then(|found| found.endpoint);
-    let stays = current.is_some() && (!rotate || found.is_some_and(|found| found.has_session));
     let all = peer.endpoints.iter().map(|ip| SocketAddr::new(*ip, PORT));
     let mut after_current = all.clone().skip_while(|endpoint| Some(*endpoint) != current).skip(1).chain(all);
-    let endpoint = after_current.next().filter(|next| !stays && Some(*next) != current);
+    let endpoint = match step {
+        Step::Keep | Step::Wait => None,
+        Step::NextEndpoint => after_current.next().filter(|next| Some(*next) != current),
+        Step::Renew => current,
+    };
     let allowed: BTreeSet<_> = peer.pod_cidrs.iter().copied().collect();
     if endpoint.is_none() && found.is_some_and(|found| found.has_keepalive && found.allowed == allowed) {
         return None;
@@ -160,4 +206,30 @@ fn section(key: &str, peer: &Peer, found: Option<&Found>, rotate: bool) -> Optio
     }
     text.extend(endpoint.map(|endpoint| format!("Endpoint={endpoint}\n")));
     Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_gets_a_new_address_at_once_and_is_renewed_only_after_its_silence() {
+        let (start, mut seen) = (Instant::now(), None);
+        for (seconds, address, endpoint, received_bytes, expected) in [
+            (0, 1, "192.0.2.1:51820", 10, Step::Keep),
+            (1, 2, "192.0.2.1:51820", 20, Step::NextEndpoint),
+            // Behind NAT, the kernel's endpoint is none of the node's addresses.
+            (2, 2, "198.51.100.1:4000", 30, Step::Keep),
+            (300, 3, "198.51.100.1:4000", 40, Step::Keep),
+            (350, 3, "198.51.100.1:4000", 40, Step::Keep),
+            (360, 3, "198.51.100.1:4000", 40, Step::Renew),
+        ] {
+            let peer = Peer { endpoints: vec![[192, 0, 2, address].into()], ..Peer::default() };
+            let (endpoint, allowed) = (endpoint.parse().ok(), BTreeSet::new());
+            let found = Found { endpoint, allowed, has_shaken_hands: true, received_bytes, has_keepalive: true };
+            let (now, step) = next_step(&peer, Some(&found), seen, true, start + Duration::from_secs(seconds));
+            assert_eq!(step, expected, "after {seconds} s");
+            seen = Some(now);
+        }
+    }
 }

@@ -43,12 +43,13 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
         saved_nodes: &shared.saved_nodes,
         check: shared.check("dns", FIX),
         loop_check: shared.check("forwarding-loop", ""),
+        resolver_check: shared.check("resolvers", ""),
         config_check: shared.check("dns-config", ""),
     };
     let (config, sources) = (&config, &sources);
     let serve = |leave_port| async move {
         let dns = Supervisor::open(config.clone(), leave_port).await?;
-        network.agent.set_dns_redirects(redirects(&dns));
+        network.agent.set_redirects("cluster DNS", redirects(&dns));
         dns.run(sources).await;
         Ok(())
     };

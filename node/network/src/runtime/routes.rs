@@ -25,6 +25,7 @@ impl Shared {
             check: self.check("routes", KERNEL_FIX),
             peers: self.check("peer-routes", PEERS_FIX),
             published: self.published.clone(),
+            probe_pods: self.probe_pods.clone(),
         };
         let config = RoutesConfig::from(&self.network.config);
         Ok(routes::run(&config, self.nodes.subscribe(), &self.saved_nodes, &outputs).await?)

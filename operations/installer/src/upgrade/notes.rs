@@ -184,6 +184,18 @@ static NOTES: &[Note] = &[
         text: "a node with --self-fence needs the kernel's softdog, and resets if its pods cannot be stopped; check",
         affects: Affects::Machines("self-fence"),
     },
+    Note {
+        since: V0_7,
+        stops: false,
+        text: "the denials in a chain that ends with a drop also hold for pods, so check that these match no traffic that pods need",
+        affects: Affects::Machines("owners-chains"),
+    },
+    Note {
+        since: V0_7,
+        stops: true,
+        text: "Xebec's rules have no place in a chain that only some packets must pass, so accept the cluster CIDR yourself behind",
+        affects: Affects::Machines("shared-chains"),
+    },
 ];
 
 /// One object, or one fact about a machine, that a note affects.

@@ -128,6 +128,18 @@ forwarding-rules)
     { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
         sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT|^-A (PREROUTING|OUTPUT) .*-j (DNAT|REDIRECT)/p'
     ;;
+owners-chains | shared-chains)
+    echo list:
+    # The denials in a chain directly behind Xebec's jump. It is shared if a rule also sends only some packets there.
+    for save in iptables-save ip6tables-save; do
+        "$save" -t filter 2>/dev/null | awk -v step="$step" '
+            $1 != "-A" { next }
+            behind == $2 && $(NF - 1) == "-j" { passed[$NF] = 1 }
+            { behind = /xebec-pods/ ? $2 : ""; rule = $0; sub(/ -m comment --comment ("[^"]*"|[^ ]*)/, "", rule) }
+            split(rule, words) > 4 && words[3] != "-j" { chosen[$NF] = 1; if (/-j (DROP|REJECT)/) denials[$2] = denials[$2] $0 "\n" }
+            END { for (chain in passed) if ((chain in chosen) == (step == "shared-chains")) printf "%s", denials[chain] }'
+    done
+    ;;
 node-archive)
     echo list:
     [ ! -e /opt/xebec/libexec/containerd ] || echo /opt/xebec
@@ -218,6 +230,15 @@ log)
     journalctl --identifier=xebec --lines=8 --output=cat --no-pager
     ;;
 clear)
+    # After a rollback, 0.6 has made its own jump, and does not know those in the owner's chains.
+    for iptables in iptables ip6tables; do
+        for hook in FORWARD INPUT; do
+            rules=$("$iptables-save" -t filter 2>/dev/null) || continue
+            echo "$rules" | grep -q -e "-j XEBEC-$hook\$" && echo "$rules" | grep -q "^:XEBEC-INNER-$hook " || continue
+            { echo '*filter' && echo "$rules" | sed -n "/-j XEBEC-INNER-$hook\$/s/^-A/-D/p" &&
+                printf ':%s - [0:0]\n-X %s\nCOMMIT\n' "XEBEC-INNER-$hook" "XEBEC-INNER-$hook"; } | "$iptables-restore" --noflush --wait=5 || true
+        done
+    done
     rm -rf "$staged" "$staged.part" "$program.before" "$program.before.part" "$program.part" "$program.previous.part"
     ;;
 esac

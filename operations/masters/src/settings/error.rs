@@ -30,6 +30,11 @@ pub enum SettingsError {
     OlderMaster { flags: String, reason: String },
     #[error("feature-gates: {0}")]
     GateInUse(String),
+    #[error(
+        "network-backend: WireGuard needs UDP port {port} of the nodes, which the Service {0} has: give it another port first",
+        port = cluster_settings::ports::WIREGUARD
+    )]
+    WireGuardPortInUse(String),
     #[error("api-vip: this master could not hold it: {0}")]
     UnusableVip(Box<dyn std::error::Error + Send + Sync>),
     #[error("api-vip: {0} is the address of a master: choose an unused address of its subnet")]

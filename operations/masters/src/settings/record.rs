@@ -7,7 +7,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_settings::{
-    CLUSTER_CIDR, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, POD_RANGE_SETTINGS, Values, joined,
+    CLUSTER_CIDR, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND, POD_RANGE_SETTINGS,
+    Values, joined,
 };
 use features::{KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
@@ -256,6 +257,7 @@ impl Record {
                 None if !changeable.contains_key(&name) || POD_RANGE_SETTINGS.contains(&name.as_str()) => {
                     "creation of the cluster".to_owned()
                 }
+                None if agreeing.is_empty() && name == NETWORK_BACKEND => "creation of the cluster".to_owned(),
                 None if agreeing.is_empty() => "flags of a former master".to_owned(),
                 None => format!("flags of {}", joined(agreeing.keys())),
             };

@@ -96,7 +96,7 @@ impl Node {
 
     fn has_leases(&self, count: usize) -> Result<()> {
         eventually("each pod has one address", WAIT_TIMEOUT, || {
-            let names = shell(&format!("ls {}", self.path("cni/xebec").display()))?;
+            let names = shell(&format!("cd {}; grep -L xebec-probe * || true", self.path("cni/xebec").display()))?;
             let leases = names.lines().filter(|name| name.starts_with("10."));
             ensure!(leases.count() == count, "{names}");
             Ok(())

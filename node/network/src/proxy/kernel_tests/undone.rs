@@ -77,7 +77,7 @@ pub(super) fn start(testbed: &Testbed) -> Agent {
     let mut inputs = ProxyInputs::alone(cache.clone(), Arc::new(crate::testbed::NoAgent));
     inputs.check = health.check("proxy", "");
     inputs.saved = Some(Saved { services: services(&web(), &[1]).snapshot(), host_ports: Vec::new() });
-    let checks = ["pod-network", "routes", "peer-routes"].map(|name| health.check(name, ""));
+    let checks = ["pod-network", "routes", "peer-routes", "host-firewall"].map(|name| health.check(name, ""));
     let stop = CancellationToken::new();
     let (stopped, mut progress) = (stop.clone(), cache.progress());
     let run = move || {
@@ -88,8 +88,12 @@ pub(super) fn start(testbed: &Testbed) -> Agent {
                 cluster_cidrs: config.cluster_cidrs.clone(),
                 ..RoutesConfig::default()
             };
-            let outputs =
-                Outputs { check: checks[1].clone(), peers: checks[2].clone(), published: watch::Sender::new(None) };
+            let outputs = Outputs {
+                check: checks[1].clone(),
+                peers: checks[2].clone(),
+                published: watch::Sender::new(None),
+                probe_pods: Arc::default(),
+            };
             let (list, listed) = watch::channel(None);
             let list = async {
                 let _ = progress.wait_for(|progress| progress.synced()).await;
@@ -97,7 +101,7 @@ pub(super) fn start(testbed: &Testbed) -> Agent {
                 Ok(())
             };
             tokio::try_join!(
-                pod_network::run(&config, &|observed| Some(observed.uplink()?.mtu), &checks[0]),
+                pod_network::run(&config, &|observed| Some(observed.uplink()?.mtu), &checks[0], &checks[3]),
                 crate::routes::run(&routes, listed, &checkpoint, &outputs),
                 crate::proxy::run(vec![super::config(mode)], inputs),
                 list,

@@ -134,6 +134,7 @@ impl Cluster {
             check: node.health.check("routes", ""),
             peers: node.health.check("peer-routes", ""),
             published: node.published.clone(),
+            probe_pods: Default::default(),
         };
         let stop = CancellationToken::new();
         let all = stop.clone().run_until_cancelled_owned(async move {

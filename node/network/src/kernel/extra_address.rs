@@ -1,9 +1,12 @@
-//! Adds an address to an interface with a lifetime, after which the kernel removes it.
+//! Adds an address to one of the host's interfaces, so that neither the kernel nor Xebec's detection takes it for the machine's own.
 
 use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::{AddressAddRequest, Handle};
+
+/// The lifetime of an address that does not expire.
+pub(crate) const FOREVER: u32 = u32::MAX;
 
 /// Builds a netlink request that adds an address which expires after `lifetime_seconds`.
 ///
@@ -11,8 +14,8 @@ use rtnetlink::{AddressAddRequest, Handle};
 /// address, and an IPv6 address is marked as deprecated. The scope `host` is not used, because the address would then be listed first, and
 /// programs would take it for the machine's own.
 ///
-/// Programs that list addresses see an IPv4 address under `label` in place of the interface's name.
-pub(super) fn expiring_address(
+/// Programs that list addresses see an IPv4 address under `label` in place of the interface's name. It must begin with `xebec`.
+pub(crate) fn extra_address(
     netlink: &Handle,
     link: u32,
     address: IpAddr,
