@@ -163,7 +163,8 @@ pub fn large_packets_lost(world: &mut World) {
     }
     world.net.lock().loses_large.extend((0..world.hosts.len()).map(|to| (leader, to)));
     assert!(world.put(leader, "large", 4_000).is_err());
-    world.pass(8_000);
+    // With the write's two seconds, this exceeds `MAX_LAG` also on the slowest clock.
+    world.pass(9_000);
     assert_eq!(world.term(), term, "an election came too early");
     // On the host, because the lag is measured by its clock.
     let health = world.call(voters[1], |store| async move { store.health() });
