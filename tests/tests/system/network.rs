@@ -1,6 +1,7 @@
 //! System tests of the network: NetworkPolicies, load balancers, the paths between nodes, both IP families, and DNS.
 
 mod addresses;
+mod changes;
 mod dns;
 mod families;
 mod firewall;

@@ -17,6 +17,9 @@ use crate::kernel::nft;
 const TABLE: &str = "filter";
 /// The kernel's chains that pods' packets must pass.
 const HOOKS: [&str; 2] = ["FORWARD", "INPUT"];
+/// The match for packets that are not for the host. `INPUT` may share the owner's chain, and the rules for forwarded packets would then open
+/// the bridge's address to everybody. In IPv6, a local address counts as unicast too.
+const ONLY_FORWARDED: &str = "-m addrtype --dst-type UNICAST -m addrtype ! --dst-type LOCAL ";
 
 /// Why the host's firewall needs its owner, and the fix.
 pub(super) type Problem = (String, String);
@@ -44,9 +47,7 @@ impl Jump<'_> {
     }
 
     fn rule(&self) -> String {
-        // INPUT may share the owner's chain, and the rules for forwarded packets would open the bridge's address to everybody.
-        let only =
-            if self.hook == "FORWARD" && self.chain != self.hook { "-m addrtype --dst-type UNICAST " } else { "" };
+        let only = if self.hook == "FORWARD" && self.chain != self.hook { ONLY_FORWARDED } else { "" };
         format!("{only}-m comment --comment xebec-pods -j {}", self.target())
     }
 

@@ -106,6 +106,70 @@ fn rules_that_the_owner_adds_after_the_start_come_before_the_defaults_for_pods()
     assert_eq!(source(&client, &outside, "[2001:db8::1]:9"), "2001:db8::50");
 }
 
+/// Sets up the pod network, and returns the targets of the rules of one chain of ip6tables.
+fn targets_after_a_round(node: &Namespace, agent_dir: &std::path::Path, chain: &str) -> String {
+    let network = testbed::network(agent_dir, &["10.42.0.0/24", "fd42::/64"]);
+    node.block_on(|| async move { testbed::configure(&network).await }).expect("the network");
+    node.sh(&format!("nft list chain ip6 filter {chain} | awk '/counter/ {{print $NF}}' | xargs")).trim().to_owned()
+}
+
+#[test]
+fn denials_in_a_chain_that_ends_with_a_drop_hold_for_pods_and_the_chain_opens_nothing_else() {
+    if let Some(reason) = testbed::missing(&["ip", "nft", "ip6tables"]) {
+        return testbed_core::skip::because(&reason);
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let (node, outside) = node(dir.path());
+    let client = pod(&node, 2);
+    node.sh("ip6tables -F INPUT; ip6tables -N mine; ip6tables -A INPUT -j mine; ip6tables -A FORWARD -j mine");
+    node.sh(
+        "ip6tables -A mine -p icmpv6 -j ACCEPT; ip6tables -A mine -p udp --dport 8 -j DROP; ip6tables -A mine -j DROP",
+    );
+    for _ in 0..2 {
+        assert_eq!(
+            targets_after_a_round(&node, dir.path(), "mine"),
+            "accept drop XEBEC-INNER-INPUT XEBEC-INNER-FORWARD drop"
+        );
+    }
+    assert_eq!(targets_after_a_round(&node, dir.path(), "FORWARD"), "mine");
+    assert_eq!(source(&client, &node, "[fd43::a]:53"), "fd42::2");
+    outside.ip("route add fd42::/56 via 2001:db8::2");
+    let denied =
+        [(&client, &outside, "[2001:db8::1]:8"), (&outside, &node, "[fd42::1]:22")].map(|(from, to, address)| {
+            let server = to.run(move || UdpSocket::bind(address)).expect("bound");
+            from.run(move || UdpSocket::bind("[::]:0")?.send_to(b"x", address)).expect("sent");
+            server
+        });
+    assert_eq!(source(&client, &outside, "[2001:db8::1]:7"), "2001:db8::2");
+    for server in denied {
+        server.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
+        assert!(server.recv(&mut [0]).is_err(), "{server:?}");
+    }
+
+    // The chain is now also for packets that the owner has singled out.
+    node.sh("ip6tables -I FORWARD -s 2001:db8::1 -j mine");
+    assert_eq!(targets_after_a_round(&node, dir.path(), "mine"), "accept drop drop");
+    let agent_dir = dir.path().to_owned();
+    node.block_on(|| async move { super::remove(&agent_dir, &[]).await }).expect("removed");
+    assert!(!node.sh("ip6tables-save").contains("XEBEC"));
+}
+
+#[test]
+fn jump_is_appended_once_to_a_table_that_iptables_cannot_list() {
+    if let Some(reason) = testbed::missing(&["ip", "nft", "ip6tables"]) {
+        return testbed_core::skip::because(&reason);
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let (node, _outside) = node(dir.path());
+    node.sh(
+        "nft flush chain ip6 filter FORWARD; nft 'add rule ip6 filter INPUT tcp dport { 22, 443 } ct state new accept'",
+    );
+    assert!(!node.sh("ip6tables-save -t filter || true").contains("-A INPUT"), "this iptables can list the table");
+    for _ in 0..2 {
+        assert_eq!(targets_after_a_round(&node, dir.path(), "FORWARD"), "XEBEC-FORWARD");
+    }
+}
+
 #[test]
 fn cleanup_removes_the_bandwidth_devices_of_its_own_pods_only() {
     if let Some(reason) = testbed::missing(&["ip"]) {

@@ -98,7 +98,7 @@ fn sh(mut command: Command, script: &str) -> Result<String> {
 impl Site {
     fn start() -> Result<Site> {
         let network = Network::new()?;
-        let mut entry = Machine::start(network.host(10)?, "server", "entry", &[])?;
+        let mut entry = Machine::start(network.host(10)?, "server", "entry", &["--network-backend=auto".to_owned()])?;
         let kubectl = entry.kubectl()?;
         ready_nodes(&kubectl, 1)?;
         let flags = [
@@ -176,6 +176,7 @@ fn health_check_reports_the_cause_when_the_pod_network_is_broken() -> Result<()>
 
     // Whether or not the kernel has WireGuard, no route leads pods' packets past it.
     let entry = &mut site.nodes[0];
+    entry.arguments.retain(|flag| !flag.starts_with("--network-backend"));
     entry.arguments.push("--network-backend=wireguard".to_owned());
     entry.upgrade(binary()?)?;
     eventually("nothing leaves in clear text", TIMEOUT, || {

@@ -94,6 +94,8 @@ fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()
     for cluster in [opened, restored] {
         let kubectl = cluster.kubectl()?;
         everything_is_there(&kubectl, release)?;
+        let settings = kubectl.run("get configmap xebec-config -n kube-system -o yaml")?;
+        ensure!(!settings.contains("vxlan"), "only a new cluster gets VXLAN: {settings}");
         verify(&kubectl)?;
         kubectl.run("delete boats.harbour.example --all -n harbour --timeout=60s")?;
     }

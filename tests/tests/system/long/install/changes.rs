@@ -67,10 +67,10 @@ fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> 
     ensure!(master.run("xebec member list")?.matches(":2380").count() == 1);
 
     // The cluster keeps a setting that it did not get from the flag that is undone.
-    master.run("xebec cluster settings --set network-backend=vxlan")?;
-    let change = "xebec install server --disable-agent=false --network-backend vxlan --snapshotter stargz";
+    master.run("xebec cluster settings --set network-backend=routes")?;
+    let change = "xebec install server --disable-agent=false --network-backend routes --snapshotter stargz";
     contains(&master.fail(&interrupted(change, "The API is ready"))?, "The previous configuration was restored")?;
-    master.run("xebec cluster settings | grep 'network-backend *vxlan'")?;
+    master.run("xebec cluster settings | grep 'network-backend *routes'")?;
 
     // A master that votes is never undone, even if its node fails.
     master.run("nft delete table inet own")?;

@@ -1,0 +1,92 @@
+//! Tests that a node follows and reports changes of its host's network, and that a new cluster has VXLAN. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Curl, Machine, Network, binary, contains, eventually, ready_nodes, run, xebec};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn sh(machine: &Machine, script: &str) -> Result<String> {
+    run(machine.host.command("sh").args(["-ec", script]), "")?.ok()
+}
+
+/// Waits until the node's check `name` fails with this cause, or else passes.
+fn wait_for_check(machine: &Machine, name: &str, cause: Option<&str>) -> Result<()> {
+    eventually(name, TIMEOUT, || {
+        let checks = Curl::on(&machine.host, "http://127.0.0.1:10248/healthz").body()?;
+        ensure!(checks.contains(name) == cause.is_some(), "{checks}");
+        contains(&checks, cause.unwrap_or_default())
+    })
+}
+
+#[test]
+fn second_address_is_never_that_of_the_cluster_dns_and_follows_a_new_prefix() -> Result<()> {
+    let network = Network::new()?;
+    let flags = ["--cluster-cidr=10.42.0.0/16,fd42::/56".to_owned()];
+    let mut node = Machine::prepare(binary()?, network.host(10)?, "server", "node", &flags)?;
+    node.arguments.retain(|flag| !flag.starts_with("--node-ip="));
+    sh(&node, "ip -6 route add default via fe80::1 dev eth0")?;
+    node.spawn()?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let has = |address: &str| {
+        let addresses = kubectl.run("get node node -o jsonpath={.status.addresses[*].address}")?;
+        ensure!(addresses == format!("{} {address} node", node.host.address), "{addresses}");
+        Ok(())
+    };
+    // The kernel would send from the only global address, which is that of the cluster DNS.
+    contains(&sh(&node, "ip -6 address show dev lo scope global")?, "deprecated")?;
+    sh(&node, "ip address add 2001:db8:1::10/64 dev eth0 nodad")?;
+    eventually("the node has the address", TIMEOUT, || has("2001:db8:1::10"))?;
+
+    sh(&node, "ip address del 2001:db8:1::10/64 dev eth0")?;
+    wait_for_check(&node, "second-address", Some("no longer has its address 2001:db8:1::10"))?;
+    ready_nodes(&kubectl, 1)?;
+    sh(&node, "ip address add 2001:db8:2::10/64 dev eth0 nodad")?;
+    eventually("the node follows", TIMEOUT, || has("2001:db8:2::10"))?;
+    wait_for_check(&node, "second-address", None)
+}
+
+#[test]
+fn node_that_forwards_nothing_says_so_and_stays_ready() -> Result<()> {
+    let network = Network::new()?;
+    let node = Machine::start(network.host(10)?, "server", "node", &[])?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    sh(&node, "nft 'table inet owner { chain c { type filter hook forward priority 0; policy drop; }; }'")?;
+    wait_for_check(&node, "pod-traffic", Some("pods on the same node (10.42.0.253), or to pods through a Service"))?;
+    eventually("the status fails", TIMEOUT, || {
+        contains(&format!("{:?}", xebec(&node.kubeconfig(), &["status"]).err()), "pod-traffic")
+    })?;
+    ready_nodes(&kubectl, 1)?;
+    sh(&node, "nft delete table inet owner")?;
+    wait_for_check(&node, "pod-traffic", None)
+}
+
+#[test]
+fn new_cluster_has_vxlan_and_leaves_the_port_of_wireguard_to_a_service() -> Result<()> {
+    let network = Network::new()?;
+    let node = Machine::start(network.host(10)?, "server", "node", &[])?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let settings = |arguments: &[&str]| xebec(&node.kubeconfig(), &[&["cluster", "settings"], arguments].concat());
+    contains(
+        &Vec::from_iter(settings(&[])?.split_whitespace()).join(" "),
+        "network-backend vxlan creation of the cluster",
+    )?;
+
+    let vpn = "{apiVersion: v1, kind: Service, metadata: {name: vpn}, spec: {type: LoadBalancer, ports: [{port: 51820, protocol: UDP}]}}";
+    let create = || kubectl.run_with("create -f -", &format!("---\n{vpn}"));
+    create()?;
+    eventually("it has the port", TIMEOUT, || {
+        contains(&kubectl.run("get service vpn")?, &node.host.address.to_string())
+    })?;
+    let refusal = settings(&["--set=network-backend=wireguard"]).err();
+    contains(&format!("{refusal:?}"), "which the Service default/vpn has")?;
+
+    kubectl.run("delete service vpn")?;
+    settings(&["--set=network-backend=wireguard"])?;
+    create()?;
+    eventually("the port is reserved", TIMEOUT, || contains(&kubectl.run("describe service vpn")?, "PortUnavailable"))
+}
