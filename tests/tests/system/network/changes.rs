@@ -51,7 +51,7 @@ fn second_address_is_never_that_of_the_cluster_dns_and_follows_a_new_prefix() ->
 #[test]
 fn node_that_forwards_nothing_says_so_and_stays_ready() -> Result<()> {
     let network = Network::new()?;
-    let node = Machine::start(network.host(10)?, "server", "node", &[])?;
+    let mut node = Machine::start(network.host(10)?, "server", "node", &[])?;
     let kubectl = node.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     sh(&node, "nft 'table inet owner { chain c { type filter hook forward priority 0; policy drop; }; }'")?;
@@ -67,7 +67,7 @@ fn node_that_forwards_nothing_says_so_and_stays_ready() -> Result<()> {
 #[test]
 fn new_cluster_has_vxlan_and_leaves_the_port_of_wireguard_to_a_service() -> Result<()> {
     let network = Network::new()?;
-    let node = Machine::start(network.host(10)?, "server", "node", &[])?;
+    let mut node = Machine::start(network.host(10)?, "server", "node", &[])?;
     let kubectl = node.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     let settings = |arguments: &[&str]| xebec(&node.kubeconfig(), &[&["cluster", "settings"], arguments].concat());
