@@ -145,12 +145,17 @@ impl Probes<'_> {
         let family = IpFamily::of(api);
         let subnet = plan.subnet(family);
         let dns_server = subnet.and_then(|subnet| subnet.cluster_dns);
+        let (from_host, from_pod): (Vec<_>, Vec<_>) =
+            targets.into_iter().partition(|one| matches!(one.way, Way::HostToNode(_)));
+        let open_for =
+            |all: &[Target]| all.iter().map(|one| socket((one.address, PORT).into())).collect::<io::Result<Vec<_>>>();
         let open = || {
-            let of_targets = targets.iter().map(|target| socket((target.address, PORT).into()));
             let of_dns = family.address(client).map(|source| UdpSocket::bind((source, 0))).transpose()?;
-            io::Result::Ok((of_targets.collect::<io::Result<Vec<_>>>()?, checks.api.sockets()?, of_dns))
+            io::Result::Ok((open_for(&from_pod)?, checks.api.sockets()?, of_dns))
         };
-        let (sockets, api_sockets, dns_socket) = pods.client.inside(open)?.map_err(namespace_error)?;
+        let (mut sockets, api_sockets, dns_socket) = pods.client.inside(open)?.map_err(namespace_error)?;
+        sockets.extend(open_for(&from_host).map_err(namespace_error)?);
+        let targets = [from_pod, from_host].concat();
         let connections = targets.iter().zip(sockets);
         let (outcomes, message, ()) = tokio::join!(
             join_all(connections.map(|(target, socket)| try_connection(socket, (target.address, PORT).into()))),

@@ -12,7 +12,7 @@ use crate::probe_directory::Named;
 
 /// How many addresses on other nodes are tried in one round, beside those that are failing.
 const OTHERS_PER_ROUND: usize = 4;
-/// How many failing addresses on other nodes are followed. A node's cost so does not grow with the cluster.
+/// How many failing targets on other nodes are followed. A node's cost so does not grow with the cluster.
 const MAX_FOLLOWED: usize = 6;
 
 type Others = BTreeMap<(String, IpFamily), Named>;
@@ -23,6 +23,17 @@ pub(super) enum Way {
     SameNode,
     Service,
     Node(String),
+    /// From the host's own network to a pod on another node. A pod's connection to a NodePort or a load balancer takes this way too.
+    HostToNode(String),
+}
+
+impl Way {
+    fn node(&self) -> Option<&String> {
+        match self {
+            Way::SameNode | Way::Service => None,
+            Way::Node(name) | Way::HostToNode(name) => Some(name),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +48,9 @@ impl fmt::Display for Target {
             Way::SameNode => write!(f, "pods on the same node ({})", self.address),
             Way::Service => write!(f, "pods through a Service ({})", self.address),
             Way::Node(name) => write!(f, "pods on the node {name} ({})", self.address),
+            Way::HostToNode(name) => {
+                write!(f, "pods on the node {name} with this node's address, as through a NodePort ({})", self.address)
+            }
         }
     }
 }
@@ -69,7 +83,7 @@ impl Traffic {
     /// Returns the targets of the next round: the `local` ones, the failing ones, and those of the `others` whose turn it is.
     pub(super) fn next_round(&mut self, local: Vec<Target>, others: &Others) -> Vec<Target> {
         self.streaks.retain(|target, streak| {
-            let Way::Node(name) = &target.way else {
+            let Some(name) = target.way.node() else {
                 return local.contains(target);
             };
             let named = others.get(&(name.clone(), IpFamily::of(target.address)));
@@ -79,11 +93,10 @@ impl Traffic {
         });
         let later = others.range(&self.turn..).filter(|(key, _)| **key != self.turn);
         let next = Vec::from_iter(later.chain(others.range(..=&self.turn)).take(OTHERS_PER_ROUND));
-        let target = |((name, _), named): &(&(String, IpFamily), &Named)| Target {
-            way: Way::Node(name.clone()),
-            address: named.address,
+        let both_ways = |((name, _), named): &(&(String, IpFamily), &Named)| {
+            [Way::Node(name.clone()), Way::HostToNode(name.clone())].map(|way| Target { way, address: named.address })
         };
-        let mut all = Vec::from_iter(next.iter().map(target).chain(local).chain(self.streaks.keys().cloned()));
+        let mut all = Vec::from_iter(next.iter().flat_map(both_ways).chain(local).chain(self.streaks.keys().cloned()));
         if let Some((key, _)) = next.last() {
             self.turn = (*key).clone();
         }
@@ -93,7 +106,7 @@ impl Traffic {
     }
 
     pub(super) fn record(&mut self, target: Target, connects: bool, now: Instant) {
-        let is_other = |target: &Target| matches!(target.way, Way::Node(_));
+        let is_other = |target: &Target| target.way.node().is_some();
         let has_room = !is_other(&target) || self.streaks.keys().filter(|one| is_other(one)).count() < MAX_FOLLOWED;
         if connects {
             self.streaks.remove(&target);
@@ -141,8 +154,8 @@ mod tests {
         let (mut traffic, now) = (Traffic::new("n0000"), Instant::now());
         let others = cluster(1001, now);
         let rounds = Vec::from_iter((0..250).map(|_| round(&mut traffic, &others, now, |_| false)));
-        assert_eq!(rounds.iter().map(Vec::len).max(), Some(OTHERS_PER_ROUND + MAX_FOLLOWED));
-        assert_eq!(BTreeSet::from_iter(rounds.into_iter().flatten()).len(), 1000);
+        assert_eq!(rounds.iter().map(Vec::len).max(), Some(2 * OTHERS_PER_ROUND + MAX_FOLLOWED));
+        assert_eq!(BTreeSet::from_iter(rounds.into_iter().flatten()).len(), 2000);
     }
 
     #[test]

@@ -115,7 +115,11 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
     let text: String = rules.iter().map(|rule| rule["expr"].to_string()).collect();
     let names = |word: &str| text.split(|c: char| !c.is_alphanumeric()).any(|found| found == word);
     let chain_name = format!("{family} {table} {name}");
-    let insert = |condition: String| format!("nft insert rule {chain_name} {condition} accept");
+    // The pods' rules come after the owner's denials.
+    let insert = |condition: String| match last.filter(|rule| drops_all(rule)) {
+        Some(end) => format!("nft insert rule {chain_name} handle {} {condition} accept", end["handle"]),
+        None => format!("nft add rule {chain_name} {condition} accept"),
+    };
     let mut fixes = Vec::new();
     // The agent adds its own rules to the chains of iptables, which Docker and ufw use, and to firewalld.
     let is_iptables = family != "inet" && table == "filter" && name == hook.to_uppercase();
@@ -177,7 +181,8 @@ mod tests {
             ("ip6 filter INPUT input accept", &reject, "ip6tables -I INPUT -s RANGE_OF_THE_NODES -p tcp --dport 6443 -j ACCEPT"),
             ("inet firewalld filter_INPUT input accept", &reject, "firewall-cmd --permanent --add-rich-rule 'rule family=ipv4 source address=192.0.2.0/24 port port=6443 protocol=tcp accept' && firewall-cmd --reload"),
             ("inet firewalld filter_FORWARD forward accept", &reject, ""),
-            ("inet own in input drop", &open, "nft insert rule inet own in iifname xebec0 accept"),
+            ("inet own in input drop", &open, "nft add rule inet own in iifname xebec0 accept"),
+            ("inet own on forward accept", &reject, "nft insert rule inet own on handle 7 iifname xebec0 accept && nft insert rule inet own on handle 7 oifname xebec0 accept && nft insert rule inet own on handle 7 ct status dnat accept"),
             ("inet own in input drop", &bridge, "nft insert rule inet own in ip saddr 192.0.2.0/24 tcp dport 6443 accept"),
             ("inet own on forward accept", &open, ""),
         ];
@@ -185,7 +190,7 @@ mod tests {
             let words: Vec<_> = text.split(' ').collect();
             let chain =
                 json!({"family": words[0], "table": words[1], "name": words[2], "hook": words[3], "policy": words[4]});
-            let rule = json!({"family": words[0], "table": words[1], "chain": words[2], "expr": [last]});
+            let rule = json!({"family": words[0], "table": words[1], "chain": words[2], "handle": 7, "expr": [last]});
             let is_ipv6 = words[0] == "ip6";
             let nodes = Source {
                 is_ipv6,
