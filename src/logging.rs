@@ -53,11 +53,12 @@ pub fn parse_filter(args: &LogArgs) -> Result<EnvFilter> {
 
 /// Sets up logging by installing the process's only `tracing` subscriber.
 pub fn init(args: &LogArgs) -> Result<()> {
+    let is_text = matches!(args.log_format, LogFormat::Text);
     let builder = tracing_subscriber::fmt()
         .with_env_filter(parse_filter(args)?)
         // Reporting that the log cannot be written, as on a full disk, would panic.
         .log_internal_errors(false)
-        .with_writer(|| Stderr);
+        .with_writer(move || Stderr { is_text });
     match args.log_format {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
@@ -87,14 +88,20 @@ fn with_moved_modules(filter: &str) -> String {
     added + filter
 }
 
-/// A writer to standard error that removes the Kubernetes client's `Debug` output from log lines. The tracing subscriber passes each line
-/// in a single call.
-struct Stderr;
+/// A writer to standard error that removes the Kubernetes client's `Debug` output from log lines, and keeps each entry on one line.
+/// The tracing subscriber passes each entry in a single call.
+struct Stderr {
+    /// JSON has escapes of its own.
+    is_text: bool,
+}
 
 impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        std::io::stderr().write_all(health::without_debug_text(&text).as_bytes())?;
+        let text = health::without_debug_text(&text);
+        let text =
+            if self.is_text { format!("{}\n", health::on_one_line(text.trim_end_matches('\n'))).into() } else { text };
+        std::io::stderr().write_all(text.as_bytes())?;
         Ok(line.len())
     }
 

@@ -147,7 +147,9 @@ const PLUGINS: [Row; 38] = [
             authorization: c.authorization.clone(),
         })
     },
-    |c| resource_quota(c.reader.clone()),
+    |c| {
+        Arc::new(resource_quota::ResourceQuota::new(c.reader.clone()).with_limited(c.options.limited_resources.clone()))
+    },
 ];
 
 /// Creates the ResourceQuota admission plugin on its own. The plugin computes quota usage from the objects that `reader` provides.

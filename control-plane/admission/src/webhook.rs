@@ -19,13 +19,14 @@ use bytes::Bytes;
 use dialer::{CaBundleError, Connector, Dialer, Location, ProxySettings, Trust, cause, client_tls};
 use features::Features;
 use health::LastFailure;
-use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use http::{Method, Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use webhook_client::Credentials;
 
 use client_config::ClientConfig;
 use pools::Pools;
@@ -43,6 +44,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 struct ClientFactory {
     dialer: Arc<Dialer>,
     proxy: Arc<ProxySettings>,
+    credentials: Option<Credentials>,
     features: Features,
 }
 
@@ -68,7 +70,15 @@ impl WebhookServers {
 
     fn behind(proxy: ProxySettings, dialer: Arc<Dialer>, features: Features) -> Self {
         let proxy = Arc::new(proxy);
-        Self { clients: ClientFactory { dialer, proxy, features }, servers: Mutex::default() }
+        Self { clients: ClientFactory { dialer, proxy, credentials: None, features }, servers: Mutex::default() }
+    }
+
+    /// Returns separate servers, to which these credentials are presented.
+    pub fn with_credentials(&self, credentials: Credentials) -> Self {
+        Self {
+            clients: ClientFactory { credentials: Some(credentials), ..self.clients.clone() },
+            servers: Mutex::default(),
+        }
     }
 
     /// Returns the server for a `clientConfig`. An invalid configuration causes an error only when the server is called.
@@ -98,7 +108,8 @@ impl ClientFactory {
     ///
     /// Fails if the bundle contains no certificate.
     fn pools(&self, location: Location, ca_bundle: &[u8]) -> Result<Pools, CaBundleError> {
-        let mut tls = client_tls(Trust::Bundle(ca_bundle), None)?;
+        let identity = self.credentials.as_ref().map(|all| all.identity(location.authority()));
+        let mut tls = client_tls(Trust::Bundle(ca_bundle), identity)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let connector = Connector::new(self.dialer.clone(), location, tls);
         Ok(Pools::new(connector.proxied(&self.proxy), self.features))
@@ -174,6 +185,11 @@ impl WebhookServer {
             *request.method_mut() = Method::POST;
             *request.body_mut() = Full::new(body.clone());
             request.headers_mut().insert(CONTENT_TYPE, JSON);
+        }
+        // A redirect must not carry a token to another server.
+        let credentials = self.clients.credentials.as_ref().filter(|_| is_own);
+        if let Some(value) = credentials.and_then(|all| all.authorization(&hop.location.authority())) {
+            request.headers_mut().insert(AUTHORIZATION, value);
         }
         request.headers_mut().insert(ACCEPT, ACCEPTED);
         request.headers_mut().insert(USER_AGENT, AGENT);

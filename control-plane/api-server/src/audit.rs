@@ -6,6 +6,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/audit`.
 
+mod allowance;
 mod event;
 mod log;
 mod policy;
@@ -21,6 +22,7 @@ use component_metrics::CounterVec;
 
 pub(crate) use record::{Received, Record};
 
+use allowance::Allowance;
 use log::Log;
 pub(crate) use log::LogWriter;
 use policy::Policy;
@@ -31,7 +33,7 @@ use webhook::WebhookBackend;
 /// The destination and policy of the audit log. The defaults are those of kube-apiserver, except that auditing is on.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
-    /// The file with an `audit.k8s.io/v1` Policy. Without this file, a built-in policy applies. It records writes and reads of Secrets that
+    /// The file with an `audit.k8s.io/v1` Policy. Without this file, a built-in policy applies. It records writes, sessions and reads of Secrets that
     /// come from outside this process, except for routine requests such as Lease renewals.
     pub policy_file: Option<PathBuf>,
     /// The path of the log file. `-` is standard output, and an empty path disables the log.
@@ -92,6 +94,8 @@ struct Shared {
     policy: Policy,
     /// Whether the audit policy also applies to requests from within this process, such as those of the scheduler and the controllers.
     in_process: bool,
+    /// Only the built-in policy has one. An administrator's records what it says.
+    allowance: Option<Arc<Allowance>>,
     log: Log,
 }
 
@@ -104,7 +108,8 @@ impl Auditor {
     pub fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
         let policy = config.policy()?;
         let (log, writer) = Log::open(config)?;
-        let shared = Shared { policy, in_process: config.policy_file.is_some(), log };
+        let allowance = config.policy_file.is_none().then(Arc::default);
+        let shared = Shared { policy, in_process: config.policy_file.is_some(), allowance, log };
         Ok((Self(Arc::new(shared)), writer))
     }
 
@@ -120,7 +125,7 @@ impl Auditor {
             return None;
         }
         let audit_config = self.0.policy.evaluate(user.map(Arc::as_ref), info)?;
-        Some(Box::new(Record::new(self.0.log.clone(), audit_config, user, info, received)))
+        Some(Box::new(Record::new(self.0.log.clone(), self.0.allowance.clone(), audit_config, user, info, received)))
     }
 
     /// Returns the audit webhook's backend, if one is configured. It sends nothing until the caller runs it.

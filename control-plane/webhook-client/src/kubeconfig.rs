@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config_files::{ConfigError, beside, decode, parse, read, require};
 use dialer::{Trust, client_tls};
+use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Proxy, RequestBuilder, Url};
 use rustls::client::ResolvesClientCert;
@@ -36,7 +37,7 @@ struct Cluster {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
-struct User {
+pub(crate) struct User {
     client_certificate: PathBuf,
     client_certificate_data: String,
     client_key: PathBuf,
@@ -53,7 +54,7 @@ struct User {
 pub(crate) struct Connection {
     pub server: Url,
     client: Client,
-    user: User,
+    authorization: Option<HeaderValue>,
 }
 
 impl Connection {
@@ -65,10 +66,7 @@ impl Connection {
         let document = parse(text)?;
         let context: Value = entry(&document, "context", &document["current-context"])?;
         let cluster: Cluster = entry(&document, "cluster", &context["cluster"])?;
-        let mut user: User = entry(&document, "user", &context["user"])?;
-        if let Some(named) = &user.token_file {
-            user.token = read(&beside(file, named))?.trim().to_owned();
-        }
+        let user = User::named(&document, &context["user"], file)?;
         let server = Url::parse(&cluster.server).ok();
         let server = server.filter(|url| matches!(url.scheme(), "http" | "https"));
         let server =
@@ -93,21 +91,44 @@ impl Connection {
             .redirect(Policy::none())
             .build()
             .map_err(|error| ConfigError::field("cluster", error))?;
-        Ok(Self { server, client, user })
+        Ok(Self { server, client, authorization: user.authorization()? })
     }
 
     pub fn post(&self) -> RequestBuilder {
         let request = self.client.post(self.server.clone());
-        match (self.user.token.as_str(), self.user.username.as_str()) {
-            ("", "") => request,
-            ("", name) => request.basic_auth(name, self.user.password.as_ref()),
-            (token, _) => request.bearer_auth(token),
+        match &self.authorization {
+            Some(value) => request.header(AUTHORIZATION, value),
+            None => request,
         }
     }
 }
 
 impl User {
-    fn identity(&self, file: &Path) -> Result<Option<Arc<dyn ResolvesClientCert>>, ConfigError> {
+    /// Returns the user of the kubeconfig `document`, which was read from `file`.
+    pub(crate) fn named(document: &Value, name: &Value, file: &Path) -> Result<Self, ConfigError> {
+        let mut user: User = entry(document, "user", name)?;
+        if let Some(named) = &user.token_file {
+            user.token = read(&beside(file, named))?.trim().to_owned();
+        }
+        Ok(user)
+    }
+
+    /// Returns the header `Authorization` for the user's token or password.
+    pub(crate) fn authorization(&self) -> Result<Option<HeaderValue>, ConfigError> {
+        let text = match (self.token.as_str(), self.username.as_str()) {
+            ("", "") => return Ok(None),
+            ("", name) => {
+                format!("Basic {}", STANDARD.encode(format!("{name}:{}", self.password.as_deref().unwrap_or_default())))
+            }
+            (token, _) => format!("Bearer {token}"),
+        };
+        let mut value =
+            HeaderValue::try_from(text).map_err(|_| ConfigError::field("user.token", "expected one line of text"))?;
+        value.set_sensitive(true);
+        Ok(Some(value))
+    }
+
+    pub(crate) fn identity(&self, file: &Path) -> Result<Option<Arc<dyn ResolvesClientCert>>, ConfigError> {
         let (certificate_field, key_field) = ("user.client-certificate", "user.client-key");
         let chain = pem(certificate_field, &self.client_certificate_data, &self.client_certificate, file)?;
         let key = pem(key_field, &self.client_key_data, &self.client_key, file)?;

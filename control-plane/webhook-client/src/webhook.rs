@@ -20,7 +20,7 @@ const IN_FLIGHT_LIMIT: usize = 512;
 const RETRIES: usize = 4;
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 /// The interval at which the kubeconfig is read again, to pick up renewed certificates and tokens.
-const RELOAD_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const RELOAD_AFTER: Duration = Duration::from_secs(60);
 /// How long a failed webhook call is still reported if no further call is made.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
 

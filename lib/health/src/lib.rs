@@ -23,4 +23,4 @@ pub use failure_streak::FailureStreak;
 pub use last_failure::LastFailure;
 pub use problem::{NODE_CONDITION, Problem};
 pub use tick::tick;
-pub use wording::{describe, describe_chain, without_debug_text};
+pub use wording::{describe, describe_chain, on_one_line, without_debug_text};

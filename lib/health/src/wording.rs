@@ -74,6 +74,19 @@ fn without_first_dump(text: &str) -> Option<String> {
     Some(format!("{before}{}", repeated.unwrap_or(after)))
 }
 
+/// Returns `text` with its control characters escaped, so that what a user has written can neither begin a line nor command a terminal.
+pub fn on_one_line(text: &str) -> Cow<'_, str> {
+    let is_special = |c: char| c.is_control() && c != '\t' || matches!(c, '\u{2028}' | '\u{2029}');
+    if !text.contains(is_special) {
+        return text.into();
+    }
+    let mut line = String::new();
+    for c in text.chars() {
+        if is_special(c) { line.extend(c.escape_default()) } else { line.push(c) }
+    }
+    line.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use health::on_one_line;
 use serde_json::Value;
 
 use crate::redact::KnownSecrets;
@@ -47,8 +48,9 @@ fn line(row: &Row, secrets: &KnownSecrets) -> String {
             line += &format!(" {field}={text}");
         }
     }
+    let mut line = on_one_line(&line).into_owned();
     for why in secrets.remove_from(&without_probe_output(&row.why)).lines() {
-        line += &format!("\n    {why}");
+        line += &format!("\n    {}", on_one_line(why));
     }
     line + "\n"
 }
@@ -81,7 +83,10 @@ pub async fn pod_logs(sources: &sources::Sources, rows: &Rows) -> Vec<(String, S
             Ok(Err(error)) => sources::message(&error),
             Err(elapsed) => elapsed.to_string(),
         };
-        (format!("Log of {namespace}/{name}, container {container}"), text)
+        (
+            format!("Log of {namespace}/{name}, container {container}"),
+            text.lines().map(|line| format!("    {}\n", on_one_line(line))).collect(),
+        )
     });
     join_all(logs).await
 }

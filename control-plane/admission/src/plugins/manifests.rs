@@ -16,6 +16,7 @@ use health::Health;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
+use webhook_client::Credentials;
 
 use super::exempt::is_exempt;
 use crate::interfaces::Attributes;
@@ -65,13 +66,29 @@ impl Plugin {
         let all = [&MUTATING_WEBHOOKS, &VALIDATING_WEBHOOKS, &MUTATING_POLICIES, &VALIDATING_POLICIES];
         all.into_iter().find(|plugin| plugin.name == name)
     }
+
+    fn decode(&self, document: Value) -> Result<Configuration, ConfigError> {
+        decode_kind(document, self.configuration, &["apiserver.config.k8s.io/v1"])
+    }
+
+    /// Loads the credentials for webhooks that the plugin's configuration names, if any.
+    pub fn credentials(&self, document: &Value) -> Result<Option<Credentials>, ConfigError> {
+        const FIELD: &str = "kubeConfigFile";
+        let file = self.decode(document.clone())?.kube_config_file;
+        if file.as_os_str().is_empty() {
+            return Ok(None);
+        }
+        require(self.configuration == WEBHOOK_CONFIGURATION, FIELD, "policies call no webhook: remove this field")?;
+        require(file.is_absolute(), FIELD, "must be an absolute path")?;
+        Credentials::load(&file).map(Some).map_err(|error| error.below(FIELD))
+    }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct Configuration {
     static_manifests_dir: PathBuf,
-    kube_config_file: String,
+    kube_config_file: PathBuf,
 }
 
 /// The objects from a directory of static admission manifests, validated, defaulted and sorted by name.
@@ -87,14 +104,7 @@ pub(super) struct Manifests {
 impl Manifests {
     /// Decodes a plugin's configuration, and loads the directory that it names, if any.
     pub fn open(plugin: &'static Plugin, document: Value, features: Features) -> Result<Option<Self>, ConfigError> {
-        let versions = ["apiserver.config.k8s.io/v1"];
-        let configuration: Configuration = decode_kind(document, plugin.configuration, &versions)?;
-        require(
-            configuration.kube_config_file.is_empty(),
-            "kubeConfigFile",
-            "credentials for admission webhooks are not supported: remove this field",
-        )?;
-        let directory = configuration.static_manifests_dir;
+        let directory = plugin.decode(document)?.static_manifests_dir;
         if directory.as_os_str().is_empty() {
             return Ok(None);
         }

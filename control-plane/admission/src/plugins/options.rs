@@ -12,10 +12,13 @@ use futures::future::join_all;
 use health::Health;
 use serde::Deserialize;
 use serde_json::Value;
+use webhook_client::Credentials;
 
 use super::manifests::{Manifests, Plugin};
 use super::webhooks::FailingWebhooks;
-use super::{event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction};
+use super::{
+    event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction, resource_quota,
+};
 
 const ENABLE: &str = "--enable-admission-plugins";
 const DISABLE: &str = "--disable-admission-plugins";
@@ -97,6 +100,9 @@ pub struct AdmissionOptions {
     pub(super) node_selectors: pod_node_selector::Configuration,
     pub(super) tolerations: pod_toleration_restriction::Configuration,
     pub(super) image_policy: Option<image_policy::Configuration>,
+    pub(super) limited_resources: resource_quota::Configuration,
+    /// The credentials that a plugin presents to its webhooks, by its name.
+    credentials: BTreeMap<&'static str, Credentials>,
     /// The webhooks and policies that are defined in static manifest files instead of API objects, keyed by the name of the admission
     /// plugin that runs them.
     manifests: BTreeMap<&'static str, Manifests>,
@@ -108,14 +114,20 @@ pub struct AdmissionOptions {
 /// master runs.
 impl fmt::Debug for AdmissionOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AdmissionOptions")
-            .field("switched", &self.switched)
+        let mut text = f.debug_struct("AdmissionOptions");
+        text.field("switched", &self.switched)
             .field("pod_security", &self.pod_security)
             .field("event_limits", &self.event_limits)
             .field("node_selectors", &self.node_selectors)
             .field("tolerations", &self.tolerations)
-            .field("image_policy", &self.image_policy)
-            .finish()
+            .field("image_policy", &self.image_policy);
+        if !self.limited_resources.is_empty() {
+            text.field("limited_resources", &self.limited_resources);
+        }
+        if !self.credentials.is_empty() {
+            text.field("with_credentials", &self.credentials.keys());
+        }
+        text.finish()
     }
 }
 
@@ -158,6 +170,10 @@ impl AdmissionOptions {
 
     pub(super) fn manifests_of(&self, plugin: &Plugin) -> Option<Manifests> {
         self.manifests.get(plugin.name).cloned()
+    }
+
+    pub(super) fn credentials_of(&self, plugin: &Plugin) -> Option<Credentials> {
+        self.credentials.get(plugin.name).cloned()
     }
 
     pub(super) fn is_enabled(&self, name: &str) -> bool {
@@ -218,9 +234,11 @@ impl AdmissionOptions {
                 self.tolerations = pod_toleration_restriction::Configuration::decode(document)?
             }
             "ImagePolicyWebhook" => self.image_policy = Some(image_policy::Configuration::decode(document, file)?),
+            "ResourceQuota" => self.limited_resources = resource_quota::Configuration::decode(document)?,
             _ => {
                 let why = format!("no configuration of {plugin} is supported: remove this item");
                 let plugin = Plugin::named(plugin).ok_or_else(|| ConfigError::field("kind", why))?;
+                self.credentials.extend(plugin.credentials(&document)?.map(|one| (plugin.name, one)));
                 let manifests = Manifests::open(plugin, document, features)?;
                 self.manifests.extend(manifests.map(|one| (plugin.name, one)));
             }

@@ -29,6 +29,7 @@ const GROUP: &str = "admissionregistration.k8s.io";
 
 /// The dependencies that the mutating and the validating policy plugin share.
 struct Shared {
+    converted: params::Converted,
     reader: Arc<dyn ObjectReader>,
     interfaces: Arc<dyn ObjectInterfaces>,
     authorization: Authorization,
@@ -41,6 +42,7 @@ impl Shared {
         let manifests = context.options.manifests_of(plugin);
         Self {
             reader: context.reader.clone(),
+            converted: params::Converted::default(),
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
             hooks: Hooks::new(context.reader.clone(), is_mutating, manifests),

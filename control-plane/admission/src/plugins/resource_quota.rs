@@ -9,6 +9,7 @@
 mod controller;
 mod count;
 mod devices;
+mod limited;
 mod recounts;
 mod scope;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use crate::interfaces::{Admission, Attributes, CommitPlan, CompanionWrite, Opera
 use recounts::Recounts;
 
 pub use controller::run_quota_controller;
+pub(super) use limited::Configuration;
 
 /// The number of locks that serialize quota updates, and so the number of namespaces whose usage can be counted concurrently. The locks
 /// only avoid write conflicts; the conditional write ensures correctness.
@@ -46,12 +48,23 @@ pub(super) struct ResourceQuota {
     locks: Box<[Arc<Mutex<()>>]>,
     hasher: RandomState,
     recounts: Recounts,
+    limited: Configuration,
 }
 
 impl ResourceQuota {
     pub(super) fn new(reader: Arc<dyn ObjectReader>) -> Self {
         let locks = std::iter::repeat_with(Arc::default).take(LOCKS).collect();
-        Self { reader, locks, hasher: RandomState::new(), recounts: Recounts::default() }
+        Self {
+            reader,
+            locks,
+            hasher: RandomState::new(),
+            recounts: Recounts::default(),
+            limited: Configuration::default(),
+        }
+    }
+
+    pub(super) fn with_limited(self, limited: Configuration) -> Self {
+        Self { limited, ..self }
     }
 
     /// Waits until the caches have caught up with all writes in the store, so that they hold every object that the quotas count.
@@ -215,6 +228,11 @@ impl Admission for ResourceQuota {
     async fn plan_commit(&self, attributes: &Attributes) -> Result<CommitPlan, Status> {
         let namespace = Some(attributes.namespace.as_str());
         let quotas = || self.reader.list(AdminKind::RESOURCE_QUOTAS, namespace);
+        if self.limited.check(&*self.reader, attributes, quotas).is_err() {
+            // The quota may just have been created.
+            self.catch_up().await?;
+            self.limited.check(&*self.reader, attributes, quotas)?;
+        }
         let Some(object) = attributes.object.as_ref().filter(|_| !quotas().is_empty()) else {
             return Ok(CommitPlan::default());
         };
@@ -229,7 +247,6 @@ impl Admission for ResourceQuota {
         }
         if !attributes.dry_run {
             let lock = self.hasher.hash_one(&attributes.namespace) as usize % LOCKS;
-            // Its holder may be waiting for a conversion webhook.
             let turn = self.locks[lock].clone().lock_owned();
             plan.lock = Some(flow_control::release_while(turn).await);
         }

@@ -40,7 +40,10 @@ struct Shared {
 impl Shared {
     fn new(context: &AdmissionContext, plugin: &Plugin, step: &'static str, kind: AdminKind) -> Self {
         let reader = context.reader.clone();
-        let servers = context.webhook_servers.clone();
+        let servers = match context.options.credentials_of(plugin) {
+            Some(credentials) => Arc::new(context.webhook_servers.with_credentials(credentials)),
+            None => context.webhook_servers.clone(),
+        };
         Self {
             reader: reader.clone(),
             interfaces: context.interfaces.clone(),

@@ -20,6 +20,7 @@ use http::header::{HeaderValue, USER_AGENT};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::allowance::Allowance;
 use super::event::{Event, ObjectReference, User};
 use super::log::Log;
 use super::policy::{Level, RequestAuditConfig, Stage};
@@ -51,6 +52,7 @@ pub(crate) struct Received<'a> {
 /// The audit record of one request. It writes a line at each stage, and the last one when it is dropped.
 pub(crate) struct Record {
     log: Log,
+    allowance: Option<Arc<Allowance>>,
     audit_config: RequestAuditConfig,
     id: String,
     received: String,
@@ -72,6 +74,7 @@ pub(crate) struct Record {
 impl Record {
     pub(super) fn new(
         log: Log,
+        allowance: Option<Arc<Allowance>>,
         audit_config: RequestAuditConfig,
         user: Option<&Arc<UserInfo>>,
         info: &RequestInfo,
@@ -88,6 +91,7 @@ impl Record {
         });
         let record = Self {
             log,
+            allowance,
             audit_config,
             id: api_machinery::new_uid(),
             received: format_micro_time(Timestamp::now()),
@@ -270,7 +274,15 @@ impl Record {
         let mut line = Vec::with_capacity(USUAL_LINE_BYTES);
         serde_json::to_writer(&mut line, &event).expect("an event is JSON");
         line.push(b'\n');
-        self.log.write(line);
+        if self.allowance.as_ref().is_none_or(|allowance| allowance.admits(line.len(), self.is_refused_stranger())) {
+            self.log.write(line);
+        }
+    }
+
+    /// Returns whether the request had no credentials, and has not succeeded.
+    fn is_refused_stranger(&self) -> bool {
+        let has_succeeded = self.status.as_ref().is_some_and(|status| status["code"].as_u64() < Some(400));
+        self.user.as_ref().is_none_or(|user| user.name == "system:anonymous") && !has_succeeded
     }
 }
 

@@ -1,8 +1,12 @@
-# What is recorded where no --audit-policy-file is given: changes, and who read Secrets. No bodies: they hold secrets.
+# What is recorded where no --audit-policy-file is given: changes, sessions, and who read Secrets. No bodies: they hold secrets.
 apiVersion: audit.k8s.io/v1
 kind: Policy
-omitStages: [RequestReceived, ResponseStarted]
+omitStages: [RequestReceived]
 rules:
+# Sessions in pods and proxies, with any verb. Their start is recorded too, because one can last for days.
+- level: Metadata
+  resources:
+  - resources: [pods/exec, pods/attach, pods/portforward, "*/proxy"]
 # What nodes say about themselves and their pods all the time, and what they read to run them.
 - level: None
   userGroups: ["system:nodes"]
@@ -28,6 +32,7 @@ rules:
     resources: [tokenreviews, selfsubjectreviews]
   - group: authorization.k8s.io
 - level: Metadata
+  omitStages: [ResponseStarted]
   verbs: [get, list, watch]
   resources:
   - resources: [secrets]

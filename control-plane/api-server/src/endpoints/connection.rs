@@ -30,6 +30,10 @@ impl ConnectionGuard {
         let _ = self.0.counted.set(open);
     }
 
+    pub fn is_upgraded(&self) -> bool {
+        self.0.taken_over.get().is_some()
+    }
+
     /// Keeps the flow control `seat` of the streaming request that has upgraded this connection, until the connection is closed. A
     /// connection has at most one such request.
     pub fn keep(&self, seat: StreamSeat) {

@@ -152,11 +152,12 @@ impl Core {
 
     /// Adds to the write's transaction the writes of other objects that admission plugins want committed atomically with it. `settled`
     /// holds the plugins' commit plans, which list those writes.
-    pub fn add_extra_ops(&self, extra_ops: &mut ExtraOps, settled: &[CommitPlan]) -> Result<(), Status> {
+    pub fn add_extra_ops(&self, extra_ops: &mut ExtraOps, settled: Vec<CommitPlan>) -> Result<(), Status> {
         for along in settled.iter().flat_map(|settlement| &settlement.companions) {
             let resource = self.registry.preferred(along.group, along.resource).ok_or_else(Status::no_such_path)?;
             extra_ops.change(&resource, &along.object)?;
         }
+        extra_ops.locks.extend(settled.into_iter().filter_map(|plan| plan.lock).map(Arc::new));
         Ok(())
     }
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use api_machinery::{ObjectExt, ObjectMutExt, Status, same};
 use bytes::Bytes;
+use http::header::CONTENT_TYPE;
 use serde_json::Value;
+use tokio::sync::OwnedMutexGuard;
 
 use crate::endpoints::Context;
 use crate::handlers::Core;
@@ -18,11 +20,16 @@ use crate::storage::errors::from_store;
 use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::store::{Compare, Op, Revision, StoreError, Txn};
 
+/// The size below which an object's managed fields cannot be what makes its write too large.
+const SMALL_BYTES: usize = 64 << 10;
+
 /// Additional conditions and operations that are committed in the same transaction as an object, such as address allocations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExtraOps {
     pub compares: Vec<Compare>,
     pub ops: Vec<Op>,
+    /// The locks that are held until the transaction has ended, and not while a webhook converts the response.
+    pub locks: Vec<Arc<OwnedMutexGuard<()>>>,
 }
 
 impl ExtraOps {
@@ -128,8 +135,33 @@ async fn recorded(
     Ok(extensions().flat_map(|extension| extension.record(&write)).collect())
 }
 
-/// Stores an object on the condition that `current` is unchanged or, without `current`, that no object exists.
+/// Stores an object on the condition that `current` is unchanged or, without `current`, that no object exists. As upstream, an
+/// object that is too large for the store is stored without its managed fields, unless it was applied.
 pub(crate) async fn put(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    key: &str,
+    current: Option<&CachedObject>,
+    value: Bytes,
+    extra_ops: ExtraOps,
+) -> Result<Outcome, WriteError> {
+    let is_applied =
+        || cx.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/apply-patch"));
+    // The second attempt goes without the locks, which only avoid conflicts.
+    let again = (value.len() >= SMALL_BYTES && !is_applied())
+        .then(|| (value.clone(), ExtraOps { locks: Vec::new(), ..extra_ops.clone() }));
+    match (put_whole(core, cx, resource, key, current, value, extra_ops).await, again) {
+        (Err(WriteError::Store(StoreError::TooLarge(_))), Some((value, extra_ops))) => {
+            let mut object = decode(&value)?;
+            object.remove_field(&["metadata", "managedFields"]);
+            Box::pin(put_whole(core, cx, resource, key, current, encode(&object)?, extra_ops)).await
+        }
+        (outcome, _) => outcome,
+    }
+}
+
+async fn put_whole(
     core: &Core,
     cx: &Context,
     resource: &Resource,
@@ -201,6 +233,7 @@ async fn commit(
             core.failed_writes.fail(format!("all writes through this master fail: {error}"));
         }
     })?;
+    drop(extra_ops.locks);
     core.failed_writes.clear();
     if result.succeeded {
         cx.recorder.written();

@@ -2,17 +2,23 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/errors`.
 
-use api_machinery::Status;
+use api_machinery::{Reason, Status};
 
 use crate::storage::cache::FeedError;
-use crate::storage::store::{REQUEST_BYTES_LIMIT, StoreError};
+use crate::storage::store::StoreError;
 
 /// Converts a store error to a `Status`. A caller with a more specific response (an expired continue token) checks the error first.
 pub fn from_store(error: StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => Status::list_expired(),
         StoreError::FutureRevision(revision) => Status::too_large_resource_version(revision, 0, 1),
-        StoreError::TooLarge(_) => Status::request_entity_too_large(REQUEST_BYTES_LIMIT),
+        StoreError::TooLarge(bytes) => Status::new(
+            413,
+            Reason::RequestEntityTooLarge,
+            format!(
+                "Request entity too large: the datastore does not accept a write of {bytes} bytes; split the object"
+            ),
+        ),
         StoreError::Unavailable(_) | StoreError::NoSpace | StoreError::Closed => {
             Status::service_unavailable(error.to_string())
         }

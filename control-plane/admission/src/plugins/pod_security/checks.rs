@@ -1,7 +1,7 @@
 //! The checks of the Pod Security Standards, with upstream's messages.
 //!
-//! Upstream relaxes checks for pods with `os: windows` or `hostUsers: false`, because its nodes reject such pods if they cannot run them
-//! that way. Nodes here run them like any other pod, so nothing is relaxed.
+//! Upstream relaxes checks for pods with `os: windows`, because its Linux nodes reject them. Nodes here run them like any other pod, so
+//! nothing is relaxed for those.
 //!
 //! Upstream: `staging/src/k8s.io/pod-security-admission/policy`.
 
@@ -30,7 +30,7 @@ const CHECKS: [(Level, u32, Option<u32>, Check); 19] = [
     (Baseline, 0, None, |pod, _| host_ports(pod)),
     (Baseline, 34, None, |pod, _| probe_hosts(pod)),
     (Baseline, 0, None, |pod, _| privileged(pod)),
-    (Baseline, 0, Some(35), |pod, _| proc_mount(pod)),
+    (Baseline, 0, Some(35), |pod, minor| proc_mount(pod).filter(|_| !has_own_users(pod, minor))),
     (Baseline, 0, None, selinux),
     // Before 1.19 upstream reads annotations that no node obeys any more.
     (Baseline, 0, Some(19), |pod, _| seccomp_baseline(pod)),
@@ -40,8 +40,8 @@ const CHECKS: [(Level, u32, Option<u32>, Check); 19] = [
     (Restricted, 22, None, |pod, _| capabilities_restricted(pod)),
     (Restricted, 35, None, |pod, _| proc_mount(pod)),
     (Restricted, 0, None, |pod, _| restricted_volumes(pod)),
-    (Restricted, 0, None, |pod, _| run_as_non_root(pod)),
-    (Restricted, 23, None, |pod, _| run_as_user(pod)),
+    (Restricted, 0, None, |pod, minor| run_as_non_root(pod).filter(|_| !has_own_users(pod, minor))),
+    (Restricted, 23, None, |pod, minor| run_as_user(pod).filter(|_| !has_own_users(pod, minor))),
     (Restricted, 19, None, |pod, _| seccomp_restricted(pod)),
 ];
 
@@ -67,6 +67,11 @@ pub(super) fn violations(policy: Policy, pod: &Value, features: Features) -> Vec
         policy.level >= *level && minor >= *since && !is_replaced
     });
     checks.filter_map(|(.., check)| check(pod, minor)).map(|(reason, detail)| Violation { reason, detail }).collect()
+}
+
+/// Returns whether the pod has a user namespace, whose root is not the host's. A node that cannot provide one does not start the pod.
+fn has_own_users(pod: &Value, minor: u32) -> bool {
+    minor >= 35 && pod["spec"]["hostUsers"] == false
 }
 
 /// Names of the containers for which `is_bad` holds.

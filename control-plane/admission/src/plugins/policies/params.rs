@@ -1,13 +1,43 @@
 //! Finds the parameter objects that a binding passes to its policy: one by name, or all that match a selector.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use api_client::Unparsed;
 use api_machinery::{LabelSelector, ObjectExt};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::Shared;
 use crate::interfaces::{GroupVersionKind, ObjectInterfaces, ResourceMapping};
+
+/// The most bytes of converted parameters that are kept. Beyond that, all are forgotten, among them those of deleted objects.
+const MAX_CONVERTED_BYTES: usize = 32 << 20;
+
+/// The parameter objects that were converted to another version, so that a write need not wait for a conversion webhook.
+#[derive(Default)]
+pub(super) struct Converted {
+    hasher: RandomState,
+    kept: Mutex<Kept>,
+}
+
+#[derive(Default)]
+struct Kept {
+    /// By UID and version, the hash of the stored object and the JSON of the converted one.
+    objects: HashMap<(String, String), (u64, Arc<str>)>,
+    bytes: usize,
+}
+
+impl Kept {
+    fn insert(&mut self, key: (String, String), hash: u64, json: Arc<str>) {
+        if self.bytes + json.len() > MAX_CONVERTED_BYTES {
+            *self = Self::default();
+        }
+        self.bytes += json.len();
+        self.bytes -= self.objects.insert(key, (hash, json)).map_or(0, |(_, former)| former.len());
+    }
+}
 
 /// A policy's `paramKind`: the kind of the parameter objects that its bindings may pass to it.
 #[derive(Clone, Debug)]
@@ -104,7 +134,7 @@ impl Param {
     /// # Errors
     ///
     /// Fails if the conversion does.
-    pub async fn load(self, interfaces: &dyn ObjectInterfaces) -> Result<Arc<Value>, String> {
+    pub async fn load(self, shared: &Shared) -> Result<Arc<Value>, String> {
         let object = (self.object)();
         let (group, version) = split(object.api_version());
         if (group, version) == (&*self.mapping.kind.group, &*self.mapping.kind.version) {
@@ -113,7 +143,15 @@ impl Param {
         let mut stored = self.mapping.clone();
         stored.version = version.to_owned().into();
         stored.kind.version = stored.version.clone();
-        let converted = interfaces.convert(Value::clone(&object), &stored, &self.mapping);
-        converted.await.map(Arc::new).map_err(|status| status.message)
+        let key = (object.uid().to_owned(), self.mapping.kind.version.to_string());
+        let hash = shared.converted.hasher.hash_one(object.to_string());
+        let known = shared.converted.kept.lock().objects.get(&key).filter(|(of, _)| *of == hash).cloned();
+        if let Some((_, json)) = known {
+            return serde_json::from_str(&json).map(Arc::new).map_err(|error| error.to_string());
+        }
+        let converted = shared.interfaces.convert(Value::clone(&object), &stored, &self.mapping).await;
+        let converted = converted.map_err(|status| status.message)?;
+        shared.converted.kept.lock().insert(key, hash, converted.to_string().into());
+        Ok(Arc::new(converted))
     }
 }

@@ -49,7 +49,7 @@ pub(super) async fn load_next<'h>(
         Err(misconfigured) => return Some(Err(misconfigured)),
     };
     let params = match params {
-        Some(param) => param.load(&*shared.interfaces).await.map(Some),
+        Some(param) => param.load(shared).await.map(Some),
         None => Ok(None),
     };
     Some(match params {

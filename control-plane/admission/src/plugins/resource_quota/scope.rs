@@ -8,15 +8,23 @@ use serde_json::{Value, json};
 /// Returns whether an object matches all scopes of a quota. Pods can match scopes, and PersistentVolumeClaims can match only the scope
 /// `VolumeAttributesClass`. Any other object matches only a quota without scopes.
 pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value, features: Features) -> bool {
+    of_quota(quota).all(|scope| selects_object(&scope, group, resource, object, features))
+}
+
+/// Returns the scopes of a quota, all in the form of a selector's expression.
+pub(super) fn of_quota(quota: &Value) -> impl Iterator<Item = Value> {
     let plain = quota.list(&["spec", "scopes"]).iter().map(|s| json!({"scopeName": s, "operator": "Exists"}));
-    let selected = quota.list(&["spec", "scopeSelector", "matchExpressions"]).iter().cloned();
-    plain.chain(selected).all(|scope| match (group, resource) {
-        ("", "pods") => pod_matches(&scope, object, features),
+    plain.chain(quota.list(&["spec", "scopeSelector", "matchExpressions"]).iter().cloned())
+}
+
+pub(super) fn selects_object(scope: &Value, group: &str, resource: &str, object: &Value, features: Features) -> bool {
+    match (group, resource) {
+        ("", "pods") => pod_matches(scope, object, features),
         ("", "persistentvolumeclaims") => {
-            scope.text(&["scopeName"]) == "VolumeAttributesClass" && claim_selected(&scope, object)
+            scope.text(&["scopeName"]) == "VolumeAttributesClass" && claim_selected(scope, object)
         }
         _ => false,
-    })
+    }
 }
 
 fn pod_matches(scope: &Value, pod: &Value, features: Features) -> bool {

@@ -11,6 +11,7 @@ use http_body::Body;
 use http_body_util::BodyExt;
 
 use super::incoming::IncomingBody;
+use crate::storage::cache::Account;
 
 /// The maximum size of a request body, as in Kubernetes.
 pub(crate) const BODY_BYTES_LIMIT: usize = crate::storage::store::REQUEST_BYTES_LIMIT;
@@ -86,7 +87,7 @@ async fn read(mut body: IncomingBody, user: &str) -> Result<Bytes, Status> {
     }
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
-    let mut reservation = BODIES.reservation(flow_control::hash(user));
+    let mut reservation = BODIES.reservation(Account::holder_of(user));
     loop {
         let frame = match body.frame().now_or_never() {
             Some(frame) => frame,

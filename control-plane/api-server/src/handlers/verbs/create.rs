@@ -152,12 +152,12 @@ async fn insert(
             core.validate(&attributes).await?;
         }
         require_no_version(created(&mut stored, &mut attributes), dry_run)?;
-        let settled = core.settle(&attributes).await?;
+        // It may call a conversion webhook, so it comes before the quota's lock.
+        let value = unparsed.encode(resource, created(&mut stored, &mut attributes)).await?;
+        core.add_extra_ops(&mut extra_ops, core.settle(&attributes).await?)?;
         let object = created(&mut stored, &mut attributes);
-        core.add_extra_ops(&mut extra_ops, &settled)?;
         let name = object.name().to_owned();
         let key = resource.key(&cx.info.namespace, &name);
-        let value = unparsed.encode(resource, object).await?;
         requested.restore(object);
         if dry_run {
             return tried(core, resource, &key, &name, value).await;

@@ -296,7 +296,7 @@ async fn attempt_update(
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
     }
-    core.add_extra_ops(&mut extra_ops, &settled)?;
+    core.add_extra_ops(&mut extra_ops, settled)?;
     if matches!(change, Change::Apply(_)) {
         keep_timestamps(&mut object, &old);
     }

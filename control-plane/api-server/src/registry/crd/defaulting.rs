@@ -14,17 +14,16 @@ use crate::storage::cache::{CachedObject, GrowthBudget, Presentation};
 use crate::storage::store::Revision;
 
 /// Applies the CRD's schema to the custom resources that were written before the CRD's latest change, now and whenever they are read from
-/// the store. A CRD that was never changed has no such objects.
+/// the store. Even a new CRD may have some, which have outlived its predecessor.
 pub(crate) fn apply_defaults(crd: &CrdInfo) {
-    let was_changed = crd.object.field("metadata.generation").is_some_and(|generation| generation != "1");
     let has_webhook = !matches!(crd.spec.conversion, Conversion::None);
     match crd.spec.storage_version() {
-        Some(version) if was_changed => crd.cache.present(Some(Arc::new(CurrentSchema {
+        Some(version) => crd.cache.present(Some(Arc::new(CurrentSchema {
             kept: if has_webhook || crd.is_mixed { crd.spec.versions.clone() } else { Vec::new() },
             fallback: (!has_webhook).then(|| version.clone()),
             since: crd.object.revision,
         }))),
-        _ => crd.cache.present(None),
+        None => crd.cache.present(None),
     }
 }
 

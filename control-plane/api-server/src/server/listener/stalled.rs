@@ -1,4 +1,5 @@
-//! Closes a connection whose peer has stopped reading for too long, regardless of the data that is still pending.
+//! Closes a connection whose peer has stopped reading for too long, regardless of the data that is still pending. An upgraded
+//! connection is exempt: its reader may pause, and a SPDY client would take the end for the success of its command.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -16,18 +17,18 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A stream that fails once a write has stalled for too long.
 pub(super) struct CutOffStalled<S> {
     stream: S,
-    _lasting: ConnectionGuard,
+    lasting: ConnectionGuard,
     /// The stall timer, which runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> CutOffStalled<S> {
     pub fn new(stream: S, lasting: ConnectionGuard) -> Self {
-        Self { stream, _lasting: lasting, stalled: None }
+        Self { stream, lasting, stalled: None }
     }
 
     fn watch<T>(&mut self, cx: &mut Context<'_>, progress: Poll<Result<T>>) -> Poll<Result<T>> {
-        if progress.is_ready() {
+        if progress.is_ready() || self.lasting.is_upgraded() {
             self.stalled = None;
             return progress;
         }

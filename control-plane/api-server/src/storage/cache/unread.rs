@@ -48,7 +48,13 @@ pub(crate) struct Account {
 
 impl Account {
     pub fn of(user: &str) -> Self {
-        Self { budget: &UNREAD, holder: flow_control::hash(user) }
+        Self { budget: &UNREAD, holder: Self::holder_of(user) }
+    }
+
+    /// Returns who is charged for a user. Service accounts count as their namespace, since a tenant can create any number of them.
+    pub fn holder_of(user: &str) -> u64 {
+        let namespace = user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
+        flow_control::hash(namespace.map_or((false, user), |(namespace, _)| (true, namespace)))
     }
 
     /// Returns `None` if the bytes do not fit into the user's share.
