@@ -175,9 +175,9 @@ impl<'a> Saved<'a> {
     pub(crate) fn catch_all(&self, chain: &str) -> Option<usize> {
         self.rules("filter", chain).iter().position(|rule| match unconditional_target(rule) {
             Some("DROP" | "REJECT") => true,
-            Some(other) => self
-                .catch_all(other)
-                .is_some_and(|end| !self.rules("filter", other)[..end].iter().any(|rule| may_return(rule))),
+            Some(other) => self.catch_all(other).is_some_and(|end| {
+                !self.rules("filter", other)[..end].iter().any(|rule| target(rule) == Some("RETURN"))
+            }),
             None => false,
         })
     }
@@ -252,11 +252,6 @@ pub(crate) fn words(rule: &str) -> impl Iterator<Item = &str> {
 /// Returns the target or chain to which a rule jumps or goes.
 pub(crate) fn target(rule: &str) -> Option<&str> {
     words(rule).skip_while(|word| !matches!(*word, "-j" | "-g")).nth(1)
-}
-
-/// Returns whether a rule can make a packet leave its chain without a verdict.
-pub(crate) fn may_return(rule: &str) -> bool {
-    target(rule) == Some("RETURN") || words(rule).any(|word| word == "-g")
 }
 
 /// The target of a rule that matches every packet.

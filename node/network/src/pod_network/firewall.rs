@@ -7,7 +7,7 @@ use cluster_settings::ports::PROBES as PROBE_PORT;
 use ipnet::IpNet;
 
 use super::BRIDGE;
-use super::placement::{Place, Rules, is_own};
+use super::placement::{Place, Rules, is_own, rules_for_pods};
 use super::plan::Subnet;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
@@ -125,10 +125,11 @@ fn jump<'a>(saved: &'a Saved<'a>, subnet: &Subnet, hook: &'static str) -> (Jump<
     let cause = format!(
         "Xebec's rules have no place between the denials of the iptables chain {owners} and its final drop: {effect}"
     );
-    let to_pods =
-        if hook == "FORWARD" { format!(" and `-d {pods} -j ACCEPT`") } else { format!(" with `-i {BRIDGE}`") };
-    let fix =
-        format!("add `-s {pods} -j ACCEPT`{to_pods} to {hook} or {owners}, behind the denials that must hold for pods");
+    let rules = Vec::from_iter(rules_for_pods(hook, pods).iter().map(|conditions| format!("`{conditions} -j ACCEPT`")))
+        .join(" and ");
+    let fix = format!(
+        "insert {rules} into {hook}, before its last jump to {owners} and behind the denials that must hold for pods"
+    );
     (Jump { hook, chain: hook, before }, Some((cause, fix)))
 }
 

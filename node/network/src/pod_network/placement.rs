@@ -4,7 +4,7 @@
 
 use ipnet::IpNet;
 
-use crate::kernel::iptables::{Saved, may_return, target, unconditional_target, words};
+use crate::kernel::iptables::{Saved, target, unconditional_target, words};
 
 const TABLE: &str = "filter";
 /// The beginning of the names of Xebec's chains.
@@ -45,9 +45,7 @@ impl<'a> Rules<'a> {
     /// Xebec's have no place.
     pub(super) fn place(&self, hook: &'a str) -> Place<'a> {
         match self.place_in(hook) {
-            Place::Nowhere { because_of } if self.accepts_pods(hook) || self.accepts_pods(because_of) => {
-                Place::In { chain: hook, before: None }
-            }
+            Place::Nowhere { .. } if self.accepts_pods(hook) => Place::In { chain: hook, before: None },
             place => place,
         }
     }
@@ -109,19 +107,34 @@ impl<'a> Rules<'a> {
         })
     }
 
-    /// Returns whether the chain denies a whole range that includes the pods', as a rule against forged private addresses does.
+    /// Returns whether the chain denies addresses that include all pods', as a rule against forged private addresses does.
     fn denies_all_pods(&self, chain: &'a str) -> bool {
-        self.of(chain).iter().filter(|rule| is_denial(rule)).any(|rule| match conditions(rule)[..] {
-            ["-s" | "-d", range] => range.parse::<IpNet>().is_ok_and(|range| range.contains(&self.pods)),
+        let range = |text: &str| text.parse::<IpNet>().ok();
+        self.of(chain).iter().filter(|rule| self.may_deny(rule)).any(|rule| match *without_state(&conditions(rule)) {
+            ["-s" | "-d", text] => range(text).is_some_and(|range| range.contains(&self.pods)),
+            ["!", "-s" | "-d", text] => range(text).is_some_and(|range| !range.contains(&self.pods)),
             _ => false,
         })
     }
 
-    fn accepts_pods(&self, chain: &'a str) -> bool {
-        let pods = self.pods.to_string();
-        let is_from_pods = |rule: &&str| conditions(rule).starts_with(&["-s", &pods]);
-        self.of(chain).iter().any(|rule| target(rule) == Some("ACCEPT") && is_from_pods(rule))
+    /// Returns whether the kernel's chain has all of [`rules_for_pods`] before its final drop.
+    fn accepts_pods(&self, hook: &'a str) -> bool {
+        let reached = &self.of(hook)[..self.saved.catch_all(hook).unwrap_or_default()];
+        let accepting = reached.iter().filter(|rule| target(rule) == Some("ACCEPT"));
+        let present = Vec::from_iter(accepting.map(|rule| conditions(rule).join(" ")));
+        rules_for_pods(hook, self.pods).iter().all(|needed| present.contains(needed))
     }
+}
+
+/// Returns the conditions of the rules with which an owner accepts the pods in the kernel's chain `hook`.
+pub(super) fn rules_for_pods(hook: &str, pods: IpNet) -> Vec<String> {
+    let ends = if hook == "FORWARD" { &["-s", "-d"][..] } else { &["-s"] };
+    ends.iter().map(|end| format!("{end} {pods}")).collect()
+}
+
+/// Returns whether a rule can make a packet leave its chain without a verdict.
+fn may_return(rule: &str) -> bool {
+    target(rule) == Some("RETURN") || words(rule).any(|word| word == "-g")
 }
 
 fn is_denial(rule: &str) -> bool {
@@ -144,7 +157,15 @@ fn matches_only_protocol(rule: &str) -> bool {
         ["-p", name, "-m", module, ref rest @ ..] if name == module => rest,
         ["-p", _, ref rest @ ..] | ref rest => rest,
     };
-    matches!(rest, [] | ["-m", "conntrack", "--ctstate", "NEW"] | ["-m", "state", "--state", "NEW"])
+    without_state(rest).is_empty()
+}
+
+/// Removes a last condition that every new connection meets.
+fn without_state<'c, 'w>(conditions: &'c [&'w str]) -> &'c [&'w str] {
+    match conditions {
+        [rest @ .., "-m", "conntrack", "--ctstate", "NEW"] | [rest @ .., "-m", "state", "--state", "NEW"] => rest,
+        all => all,
+    }
 }
 
 #[cfg(test)]
@@ -154,7 +175,18 @@ mod tests {
     #[test]
     fn jump_stands_after_every_specific_denial_and_before_the_final_drop() {
         const SMTP: &str = "X -p tcp -m tcp --dport 25 -j DROP; X -j DROP";
+        const ACCEPT: &str = "FORWARD -s 10.42.0.0/16 -j ACCEPT; FORWARD -d 10.42.0.0/16 -j ACCEPT";
         for (rules, expected) in [
+            ("FORWARD -j X; X -i tun0 -g Y; X -j DROP".into(), "FORWARD 0"),
+            (
+                "FORWARD -j X; X ! -s 192.0.2.0/24 -m conntrack --ctstate NEW -j Y; X -j Y; Y -j DROP".into(),
+                "nowhere X",
+            ),
+            (format!("FORWARD -i eth1 -j X; FORWARD -j X; {ACCEPT}; {SMTP}"), "nowhere X"),
+            (
+                format!("FORWARD -i eth1 -j X; FORWARD -s 10.42.0.0/16 -o eth1 -j ACCEPT; FORWARD -j X; {SMTP}"),
+                "nowhere X",
+            ),
             ("".to_owned(), "FORWARD last"),
             ("FORWARD -s 192.0.2.0/24 -j DROP; FORWARD -j REJECT".into(), "FORWARD 1"),
             (
@@ -179,7 +211,7 @@ mod tests {
             (format!("FORWARD -s 192.0.2.0/24 -j Y; FORWARD -j X; Y -j X; {SMTP}"), "nowhere X"),
             (format!("FORWARD -j Y; FORWARD -j X; Y ! -s 192.0.2.0/24 -j RETURN; Y -j X; {SMTP}"), "nowhere X"),
             ("FORWARD -j X; X -s 10.0.0.0/8 -j DROP; X -j DROP".into(), "nowhere X"),
-            (format!("FORWARD -i eth1 -j X; FORWARD -s 10.42.0.0/16 -j ACCEPT; FORWARD -j X; {SMTP}"), "FORWARD last"),
+            (format!("FORWARD -i eth1 -j X; {ACCEPT}; FORWARD -j X; {SMTP}"), "FORWARD last"),
         ] {
             let lines = rules.split("; ").map(|rule| format!("-A {rule}\n"));
             let text = format!("*filter\n:X - [0:0]\n:Y - [0:0]\n{}", String::from_iter(lines));

@@ -188,13 +188,13 @@ static NOTES: &[Note] = &[
         since: V0_7,
         stops: false,
         text: "the denials in a chain that ends with a drop also hold for pods, so check that these match no traffic that pods need",
-        affects: Affects::Machines("owners-chains"),
+        affects: Affects::Machines("narrow-denials"),
     },
     Note {
         since: V0_7,
         stops: true,
-        text: "Xebec's rules have no place in a chain that only some packets must pass, so accept the cluster CIDR yourself behind",
-        affects: Affects::Machines("shared-chains"),
+        text: "these denials can cut off all pods, so accept the cluster CIDR before them or make sure that they spare it",
+        affects: Affects::Machines("wide-denials"),
     },
 ];
 

@@ -128,16 +128,21 @@ forwarding-rules)
     { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
         sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT|^-A (PREROUTING|OUTPUT) .*-j (DNAT|REDIRECT)/p'
     ;;
-owners-chains | shared-chains)
+narrow-denials | wide-denials)
     echo list:
-    # The denials in a chain directly behind Xebec's jump. It is shared if a rule also sends only some packets there.
+    # What may deny in a chain directly behind Xebec's jump. It is wide without an interface or protocol, or if only some packets are sent there.
     for save in iptables-save ip6tables-save; do
         "$save" -t filter 2>/dev/null | awk -v step="$step" '
             $1 != "-A" { next }
             behind == $2 && $(NF - 1) == "-j" { passed[$NF] = 1 }
-            { behind = /xebec-pods/ ? $2 : ""; rule = $0; sub(/ -m comment --comment ("[^"]*"|[^ ]*)/, "", rule) }
-            split(rule, words) > 4 && words[3] != "-j" { chosen[$NF] = 1; if (/-j (DROP|REJECT)/) denials[$2] = denials[$2] $0 "\n" }
-            END { for (chain in passed) if ((chain in chosen) == (step == "shared-chains")) printf "%s", denials[chain] }'
+            { behind = /xebec-pods/ ? $2 : ""; rule = $0; sub(/ -m comment --comment ("[^"]*"|[^ ]*)/, "", rule); split(rule, words) }
+            words[3] != "-j" { chosen[$NF] = 1; if (/ -j / && !/ -j (ACCEPT|RETURN|N?F?LOG)/) { chain[NR] = $2; line[NR] = $0 } }
+            END {
+                for (n = 1; n <= NR; n++) if (n in chain && chain[n] in passed) {
+                    is_wide = chain[n] in chosen || line[n] !~ / -[iop] |state INVALID/
+                    if (is_wide == (step == "wide-denials")) print line[n]
+                }
+            }'
     done
     ;;
 node-archive)
