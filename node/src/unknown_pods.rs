@@ -31,9 +31,13 @@ pub(crate) async fn wait_for_none(cgroups: &Cgroups, cri: &Cri, health: &Health)
         if let Ok(unknown) = find(cgroups, cri).await {
             // A pod that has ended between the two listings is unknown only once.
             let lasting = unknown.iter().filter(|(uid, _)| before.contains_key(*uid));
-            check.record_causes(lasting.map(|(uid, processes)| {
+            let others = match lasting.clone().count() {
+                0 | 1 => String::new(),
+                count => format!("; there are {count} such pods"),
+            };
+            check.record_causes(lasting.take(1).map(|(uid, processes)| {
                 format!(
-                    "no pod starts while the pod {uid}, which the container runtime does not know, runs {processes}"
+                    "no pod starts while the pod {uid}, which the container runtime does not know, runs {processes}{others}"
                 )
             }));
             if unknown.is_empty() {

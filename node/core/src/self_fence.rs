@@ -92,7 +92,7 @@ impl SelfFence {
     }
 
     /// Records that a former agent's `xebec-fence` has killed these pods, so that they end like those that this agent stops.
-    pub fn were_killed(&self, uids: impl Iterator<Item = String>) {
+    pub fn were_killed(&self, uids: Vec<String>) {
         self.0.send_modify(|state| state.killed.extend(uids));
     }
 

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use nix::time::{ClockId, clock_gettime};
 use node_core::self_fence::{Fenced, SelfFence};
 use node_io::subprocess;
+use node_resources::cgroups::Cgroups;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -143,13 +144,12 @@ fn killed_list(agent_dir: &Path) -> PathBuf {
     node_runtime::containerd::volatile_dir(agent_dir).join("xebec-fenced")
 }
 
-/// Tells `fence` which pods were killed while no agent knew them. It must be called before the pods get their workers.
-pub fn adopt_killed(agent_dir: &Path, fence: &SelfFence) {
+/// Returns the UIDs of the pods that were killed since the last call, and have not been started again by an agent of another version.
+pub fn take_killed(agent_dir: &Path, cgroups: &Cgroups) -> Vec<String> {
     let path = killed_list(agent_dir);
-    if let Ok(list) = std::fs::read_to_string(&path) {
-        fence.were_killed(list.lines().map(str::to_owned));
-        let _ = std::fs::remove_file(path);
-    }
+    let list = std::fs::read_to_string(&path).unwrap_or_default();
+    let _ = std::fs::remove_file(path);
+    list.lines().filter(|uid| !cgroups.pod_runs(uid)).map(str::to_owned).collect()
 }
 
 /// Ends the `xebec-fence` of the agent in `agent_dir`, if it has one, and stops the kernel's watchdog.

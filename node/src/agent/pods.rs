@@ -75,7 +75,7 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
         // Without a contact, each pod would be fenced at once.
         startup.pending("waiting for the first renewal of the node's Lease");
         fence.contact().await;
-        node_pods::fence::adopt_killed(&config.data_dir, fence);
+        fence.were_killed(node_pods::fence::take_killed(&config.data_dir, &parts.cgroups));
     }
     start_registered(agent, &parts, pods.clone());
     startup.pass();

@@ -97,10 +97,12 @@ pub struct Before {
     was_failing: bool,
     /// The cluster's settings, on a master.
     cluster: Option<ClusterSettings>,
+    /// Where the new settings make a master write a copy of the admin kubeconfig.
+    kubeconfig_copy: Option<PathBuf>,
 }
 
 impl Before {
-    pub async fn read(role: &Role) -> Result<Self> {
+    pub async fn read(role: &Role, kubeconfig_copy: Option<PathBuf>) -> Result<Self> {
         let (service, init) = (role.service, role.service.init());
         let config = SavedFile::read(service.config_file())?;
         let others = [
@@ -116,10 +118,14 @@ impl Before {
         let tie = data_dir.map_or(Tie::None, |data_dir| Tie::read(service, &data_dir));
         let was_failing = matches!(state, State::Starting | State::Exited) || observe::has_failing_node(role).await;
         let cluster = masters::settings::saved(&role.data_dir).filter(|_| service == Service::SERVER);
-        Ok(Self { config, other_files, invocation, state, tie, was_failing, cluster })
+        Ok(Self { config, other_files, invocation, state, tie, was_failing, cluster, kubeconfig_copy })
     }
 
     pub fn restore_files(&self) -> Result<()> {
+        // If the former settings share it too, the master does so again at its start.
+        if let Some(copy) = self.kubeconfig_copy.as_ref().filter(|_| self.config.has_changed()) {
+            super::make_private(copy)?;
+        }
         self.config.restore()?;
         self.other_files.iter().try_for_each(SavedFile::restore)
     }

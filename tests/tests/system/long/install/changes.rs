@@ -68,9 +68,10 @@ fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> 
 
     // The cluster keeps a setting that it did not get from the flag that is undone.
     master.run("xebec cluster settings --set network-backend=routes")?;
-    let change = "xebec install server --disable-agent=false --network-backend routes --snapshotter stargz";
+    let change = "xebec install server --disable-agent=false --network-backend routes --snapshotter stargz --write-kubeconfig-mode 644";
     contains(&master.fail(&interrupted(change, "The API is ready"))?, "The previous configuration was restored")?;
     master.run("xebec cluster settings | grep 'network-backend *routes'")?;
+    master.run("test $(stat -c %a /etc/xebec/admin.kubeconfig) = 600")?;
 
     // A master that votes is never undone, even if its node fails.
     master.run("nft delete table inet own")?;

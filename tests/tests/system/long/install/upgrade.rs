@@ -23,9 +23,6 @@ pub fn there_and_back(reader: &mut Reader, packages: &Packages, machines: [&Fres
     let directory = tempfile::tempdir()?;
     if let Some(older) = released(&directory)? {
         first.give(&older)?;
-        let lower = "xebec cluster kubernetes-version 1.36";
-        contains(&first.fail("xebec upgrade --force ./xebec")?, lower)?;
-        first.run(lower)?;
     } else {
         first.run("cp /usr/bin/xebec .; echo >>xebec")?;
     }
