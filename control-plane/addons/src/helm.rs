@@ -6,8 +6,10 @@
 
 mod chart;
 mod crds;
+mod data;
 mod error;
 mod guard;
+mod hooks;
 mod inputs;
 mod program;
 mod release;

@@ -94,8 +94,11 @@ impl Manifest {
 pub fn rendered(text: &str) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     for (line, document) in documents(text) {
-        let parsed = api_server::parse_yaml(document.as_bytes());
-        let (value, _) = parsed.map_err(|error| ManifestError::Syntax(error.to_string()))?;
+        let value =
+            api_server::parse_yaml_leniently(document).map_err(|error| ManifestError::Syntax(error.to_string()))?;
+        if [value.name(), value.namespace()].contains(&".inf") {
+            return Err(ManifestError::Syntax(format!("the name in line {line} looks like a number")));
+        }
         if !value.kind().is_empty() {
             let (first, is_kept) = (objects.len(), value.annotation(RESOURCE_POLICY) == Some("keep"));
             collect(line, value, &mut objects)?;

@@ -15,7 +15,7 @@ use crate::gateway_api::{self, GATEWAY_CRDS};
 use crate::rejection;
 
 /// The annotation that names an object's manifest file. An object without it is never pruned.
-const ANNOTATION: &str = "xebec.io/addon";
+pub const ANNOTATION: &str = "xebec.io/addon";
 /// The annotation that is `true` on an object that an add-on created. Objects that were adopted, or that version 0.3 applied, lack it.
 const CREATED: &str = "xebec.io/addon-created";
 pub const FIELD_MANAGER: &str = "xebec-addons";

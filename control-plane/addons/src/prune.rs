@@ -83,16 +83,25 @@ impl<'a> Pruner<'a> {
     async fn owners_of_data(&mut self) -> Result<BTreeSet<String>, Status> {
         let (mut open, mut found) = (Vec::new(), BTreeSet::new());
         for (group, kind) in DATA.into_iter().chain([("apiextensions.k8s.io", CRD)]) {
-            self.api.for_each(group, kind, |object| open.extend(owners(object))).await?;
+            let visit = |object: &Value| {
+                let claim = (kind == "PersistentVolumeClaim").then(|| object.name().to_owned());
+                open.extend(owners(object).map(|owner| (owner, claim.clone())));
+            };
+            self.api.for_each(group, kind, visit).await?;
         }
         // A reference with the right uid and a wrong name must not hide the real owner's own owners.
         let mut visited = BTreeSet::new();
-        while let Some((uid, id)) = open.pop() {
+        while let Some(((uid, id), claim)) = open.pop() {
+            if let Some(claim) = claim.filter(|_| id.group.is_empty() && id.kind == "Pod")
+                && self.api.find(&id).await?.is_some_and(|(_, pod)| is_ephemeral(&claim, &pod))
+            {
+                continue;
+            }
             found.insert(uid);
             if visited.insert(id.clone())
                 && let Some((_, owner)) = self.api.find(&id).await?
             {
-                open.extend(owners(&owner));
+                open.extend(owners(&owner).map(|owner| (owner, None)));
             }
         }
         Ok(found)
@@ -127,6 +136,12 @@ fn deletes_its_claims(object: &Value) -> bool {
 }
 
 /// Returns the UID and the `ObjectId` of each owner in the object's `ownerReferences`.
+/// Returns whether the claim is that of one of the pod's ephemeral volumes, which ends with every replacement of that pod.
+fn is_ephemeral(claim: &str, pod: &Value) -> bool {
+    let mut volumes = pod.list(&["spec", "volumes"]).iter().filter(|volume| volume.get("ephemeral").is_some());
+    volumes.any(|volume| claim == format!("{}-{}", pod.name(), volume.text(&["name"])))
+}
+
 fn owners(object: &Value) -> impl Iterator<Item = (String, ObjectId)> {
     object.owner_references().iter().map(|owner| {
         let id = ObjectId {

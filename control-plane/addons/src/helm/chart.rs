@@ -17,9 +17,8 @@ use super::guard::{self, Guard};
 use super::inputs::{self, Inputs, Source};
 use super::program::{Helm, Operation};
 use super::release::{Release, Revision};
-use super::{GROUP, HelmConfig, Key, RESYNC, write};
-use crate::manifest::RESOURCE_POLICY;
-use crate::objects::Api;
+use super::{GROUP, HelmConfig, Key, RESYNC, data, hooks, write};
+use crate::objects::{self, Api};
 use crate::traefik::HOW_TO_ADJUST;
 
 const FINALIZER: &str = "xebec.io/helm-uninstall";
@@ -52,6 +51,20 @@ struct Record {
     /// Whether the records in which Helm stores the release can be trusted. This is the case if they were checked to name only objects that
     /// belong to the release, and only administrators have been able to write them since that check.
     verified: bool,
+    /// The last attempt, until one has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempt: Option<Attempt>,
+    /// The data objects that the last upgrade has dropped, and that have stayed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    kept: Vec<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Attempt {
+    /// The digest of its inputs.
+    digest: String,
+    /// The last revision that it can have written. A later one is the owner's.
+    revision: u64,
 }
 
 impl Record {
@@ -59,6 +72,16 @@ impl Record {
         let record: Self = serde_json::from_str(chart.annotation(RECORD)?).ok()?;
         (record.storage == release.collection()).then_some(record)
     }
+}
+
+/// What one run of Helm starts from.
+struct Deployment<'a> {
+    release: &'a Release,
+    current: Option<Revision>,
+    source: Source,
+    inputs: Inputs,
+    /// Whether an earlier attempt has not succeeded.
+    has_begun: bool,
 }
 
 struct Failure {
@@ -131,10 +154,14 @@ impl<'a> Charts<'a> {
         {
             self.record(&chart, EventType::Warning, "Failed", error.summary());
         }
-        // A tenant's HelmChart that is refused is no problem of the cluster. The resync notices a new permission.
-        let failure = error.filter(|error| !matches!(error, ChartError::Forbidden(_))).map(|error| {
-            let longest =
-                if matches!(error, ChartError::Helm(_) | ChartError::Timeout(_)) { LAST_RETRY } else { RESYNC };
+        // A tenant's HelmChart that is refused is no problem of the cluster, unlike a manifest's. The resync notices a new permission.
+        let is_of_manifest = chart.annotation(objects::ANNOTATION).is_some();
+        let failure = error.filter(|error| is_of_manifest || !matches!(error, ChartError::Forbidden(_))).map(|error| {
+            let longest = match error {
+                ChartError::Helm(_) | ChartError::Timeout(_) => LAST_RETRY,
+                ChartError::HookRuns(_) => FIRST_RETRY,
+                _ => RESYNC,
+            };
             let delay = last.map_or(FIRST_RETRY, |(delay, _)| longest.min(2 * delay));
             Failure { version, delay, retry_at: Instant::now() + delay, summary: error.summary() }
         });
@@ -199,55 +226,93 @@ impl<'a> Charts<'a> {
 
     async fn install(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
         let (release, source) = (Release::of(chart), Source::of(&chart["spec"])?);
-        let mut inputs = Inputs::gather(&self.api, chart, config).await?;
-        let guard = self.guard(chart, &release);
-        let was_guarded = guard.ensure().await?;
+        let inputs = Inputs::gather(&self.api, chart, config).await?;
+        let was_guarded = self.guard(chart, &release).ensure().await?;
         let current = release.current(&self.api).await?;
         let status = current.as_ref().map(Revision::status);
         let known = Record::of(chart, &release);
         let is_from_k3s = known.is_none() && !chart.text(&["status", "jobName"]).is_empty();
-        let mut record = Record {
-            storage: release.collection(),
-            created: current.is_none() || is_from_k3s || known.as_ref().is_some_and(|known| known.created),
-            digest: inputs.digest(),
-            verified: was_guarded && known.as_ref().is_some_and(|known| known.verified),
-        };
         if let Some(known) = known.clone().filter(|known| known.verified && !was_guarded) {
             self.save(chart, &Record { verified: false, ..known }).await?;
         }
-        let applied = known.map(|known| known.digest);
+        let has_begun = known.as_ref().is_some_and(|known| known.digest.is_empty());
+        let (mut record, digest) = (known.unwrap_or_default(), inputs.digest());
+        record.storage = release.collection();
+        record.created |= current.is_none() || is_from_k3s;
+        record.verified &= was_guarded;
+        // An attempt of version 0.6 counts as one with the present inputs.
+        if has_begun && record.attempt.is_none() {
+            record.attempt = Some(Attempt { digest: digest.clone(), revision: release.last_number(&self.api).await? });
+            self.save(chart, &record).await?;
+        }
+        let attempt = record.attempt.as_ref().filter(|attempt| attempt.digest == digest);
+        let is_overtaken = attempt.is_some_and(|own| current.as_ref().and_then(Revision::number) > Some(own.revision));
         if is_from_k3s && status == Some("deployed") {
-            self.record(
-                chart,
-                EventType::Normal,
-                "Adopted",
-                "adopted the release that k3s installed, without an upgrade".into(),
-            );
-        } else if current.is_none() || applied.as_ref() != Some(&record.digest) {
-            let timeout = inputs::timeout(chart)?;
-            let helm = Helm::new(self.helm, &release, user(chart), timeout)?;
+            let message = "adopted the release that k3s installed, without an upgrade";
+            self.record(chart, EventType::Normal, "Adopted", message.into());
+        } else if is_overtaken {
+            if let Some(status) = status.filter(|status| *status != "deployed") {
+                return Err(ChartError::Overtaken(status.to_owned()));
+            }
+        } else if current.is_none() || record.digest != digest {
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
             }
-            if !record.verified {
-                guard.verify_records().await?;
-                record.verified = true;
-            }
-            let has_begun = applied.as_deref() == Some("");
-            let operation = self.prepare(&release, current.as_ref(), has_begun, timeout).await?;
-            let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
-            inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
-            let digest = std::mem::take(&mut record.digest);
-            self.save(chart, &record).await?;
-            if !has_begun {
-                self.set_status(chart, "Progressing", "").await?;
-            }
-            helm.deploy(operation, source, &inputs).await?;
-            record.digest = digest;
+            let deployment = Deployment { release: &release, current, source, inputs, has_begun };
+            self.deploy(chart, config, deployment, &mut record).await?;
             self.record_deployment(chart, &release);
         }
+        (record.digest, record.attempt) = (digest, None);
         self.save(chart, &record).await?;
-        self.set_status(chart, "Deployed", "").await?;
+        let message = if record.kept.is_empty() { String::new() } else { kept_message(&record.kept) };
+        self.set_status(chart, "Deployed", &message).await?;
+        Ok(())
+    }
+
+    /// Runs Helm, and keeps the attempt in `record` and in the HelmChart.
+    async fn deploy(
+        &self,
+        chart: &mut Value,
+        config: &Value,
+        Deployment { release, current, source, mut inputs, has_begun }: Deployment<'_>,
+        record: &mut Record,
+    ) -> Result<(), ChartError> {
+        let (timeout, digest) = (inputs::timeout(chart)?, inputs.digest());
+        let helm = Helm::new(self.helm, release, user(chart), timeout)?;
+        if !record.verified {
+            self.guard(chart, release).verify_records().await?;
+            record.verified = true;
+        }
+        let last = release.last_number(&self.api).await?;
+        let attempt = record.attempt.as_ref().filter(|attempt| has_begun && last <= attempt.revision);
+        if let Some((attempt, unfinished)) = attempt.zip(current.as_ref().filter(|one| one.status() != "deployed")) {
+            hooks::wait(&self.client, unfinished, attempt.digest != digest).await?;
+        }
+        let operation = self.prepare(release, current.as_ref(), attempt.is_some(), timeout).await?;
+        let base = if operation == Operation::Upgrade { release.base(&self.api).await? } else { None };
+        let protected = match &base {
+            Some(base) => data::protect(&self.client, base).await?,
+            None => Vec::new(),
+        };
+        let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
+        inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
+        (record.digest, record.attempt) = (String::new(), Some(Attempt { digest: digest.clone(), revision: last + 1 }));
+        self.save(chart, record).await?;
+        if !has_begun {
+            self.set_status(chart, "Progressing", "").await?;
+        }
+        if let Err(error) = helm.deploy(operation, source, &inputs).await {
+            // Helm may have failed before it wrote a revision, and the next one is then the owner's.
+            record.attempt = Some(Attempt { digest, revision: release.last_number(&self.api).await?.min(last + 1) });
+            self.save(chart, record).await?;
+            return Err(error);
+        }
+        // The upgrade has succeeded, even if this cannot be found out.
+        let new = release.current(&self.api).await.ok().flatten();
+        record.kept = new.and_then(|new| data::dropped(&protected, &new).ok()).unwrap_or_default();
+        if !record.kept.is_empty() {
+            self.record(chart, EventType::Warning, "DataKept", kept_message(&record.kept));
+        }
         Ok(())
     }
 
@@ -262,9 +327,8 @@ impl<'a> Charts<'a> {
         }
     }
 
-    /// Returns the next Helm operation for the release. It first marks an interrupted operation as failed. Before an upgrade, it protects
-    /// the data objects that the chart no longer renders, so that Helm does not delete them. `has_begun` is true if this controller started
-    /// the last operation.
+    /// Returns the next Helm operation for the release. It first marks an interrupted operation as failed. `has_begun` is true if this
+    /// controller started the last operation.
     async fn prepare(
         &self,
         release: &Release,
@@ -287,15 +351,6 @@ impl<'a> Charts<'a> {
         if !was_deployed {
             release.prune_failed(&self.api, current).await?;
             return Ok(Operation::Install);
-        }
-        let deployed = release.deployed(&self.api).await?;
-        for object in deployed.as_ref().unwrap_or(current).data_objects(&self.client).await? {
-            // Even a write that changes nothing calls webhooks, which the last upgrade may have broken.
-            if object.is_kept {
-                continue;
-            }
-            let keep = json!({"metadata": {"annotations": {RESOURCE_POLICY: "keep"}}});
-            write(&self.client, Verb::Patch, object.path, keep).await?;
         }
         Ok(Operation::Upgrade)
     }
@@ -345,6 +400,9 @@ impl<'a> Charts<'a> {
             {"type": "Ready", "status": truth(reason == "Deployed"), "reason": reason, "observedGeneration": generation},
             {"type": "Failed", "status": truth(reason == "Failed"), "message": message, "observedGeneration": generation},
         ]});
+        if reason == "Deployed" && !message.is_empty() {
+            status["conditions"][0]["message"] = std::mem::replace(&mut status["conditions"][1]["message"], "".into());
+        }
         if chart["status"]["conditions"] == status["conditions"] {
             return Ok(false);
         }
@@ -376,6 +434,10 @@ impl<'a> Charts<'a> {
         };
         self.events.record_about(reference, event_type, reason, message);
     }
+}
+
+fn kept_message(kept: &[String]) -> String {
+    format!("the chart no longer has these, which stay because they may hold data: {}", kept.join(", "))
 }
 
 fn path(plural: &str, namespace: &str, name: &str) -> String {

@@ -32,6 +32,14 @@ pub enum ChartError {
         "another helm command has left the release in the state {0}; it counts as interrupted when spec.timeout has passed twice"
     )]
     Busy(String),
+    #[error(
+        "another helm command has left the release in the state {0}; it stays so until you change the chart or its values, or run `helm rollback`"
+    )]
+    Overtaken(String),
+    #[error(
+        "the hook {0} of the last attempt still runs; to end it, change the chart or its values, or delete the hook with --cascade=foreground"
+    )]
+    HookRuns(String),
     #[error("the release has more than {0} revisions; delete the records of old ones")]
     TooManyRevisions(usize),
     #[error(

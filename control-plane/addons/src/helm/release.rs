@@ -64,8 +64,17 @@ impl Release {
         self.newest(api, "status notin (superseded,uninstalled)").await
     }
 
-    pub async fn deployed(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
-        self.newest(api, "status=deployed").await
+    /// Returns the revision whose objects an upgrade may delete: the deployed one, or else the newest.
+    pub async fn base(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
+        match self.newest(api, "status=deployed").await? {
+            Some(deployed) => Ok(Some(deployed)),
+            None => self.newest(api, "").await,
+        }
+    }
+
+    /// Returns the highest number of a revision, or 0.
+    pub async fn last_number(&self, api: &Api) -> Result<u64, ChartError> {
+        Ok(self.newest(api, "").await?.and_then(|revision| revision.number()).unwrap_or_default())
     }
 
     async fn newest(&self, api: &Api, selector: &str) -> Result<Option<Revision>, ChartError> {
@@ -141,7 +150,7 @@ impl Revision {
         self.object.name()
     }
 
-    fn number(&self) -> Option<u64> {
+    pub fn number(&self) -> Option<u64> {
         self.object.label("version")?.parse().ok()
     }
 
@@ -190,8 +199,21 @@ impl Revision {
     /// Returns the objects in the manifest of this revision of a Helm release, each with its id. An id without a namespace gets the
     /// release's namespace.
     pub fn objects(&self) -> Result<Vec<(ObjectId, Value)>, ChartError> {
+        self.objects_in(fields(&self.content()?, "manifest"))
+    }
+
+    /// Returns the ids of the revision's hooks in its own namespace. Nobody has checked that a record names only its own hooks. Those that
+    /// cannot be parsed, as for lack of a name, are left out.
+    pub fn hooks(&self) -> Result<Vec<ObjectId>, ChartError> {
+        let content = self.content()?;
+        let hooks =
+            content.list(&["hooks"]).iter().flat_map(|hook| self.objects_in([&hook["manifest"]].into_iter())).flatten();
+        Ok(hooks.map(|(id, _)| id).filter(|id| id.namespace == self.object.namespace()).collect())
+    }
+
+    fn objects_in<'a>(&self, manifests: impl Iterator<Item = &'a Value>) -> Result<Vec<(ObjectId, Value)>, ChartError> {
         let mut objects = Vec::new();
-        for manifest in fields(&self.content()?, "manifest").filter_map(Value::as_str) {
+        for manifest in manifests.filter_map(Value::as_str) {
             objects.extend(manifest::rendered(manifest).map_err(|_| self.damaged())?);
         }
         let with_id = objects.into_iter().map(|object| {

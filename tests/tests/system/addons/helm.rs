@@ -214,6 +214,45 @@ fn helm_chart_outside_kube_system_is_installed_only_after_a_cluster_role_binding
 }
 
 #[test]
+fn failed_upgrade_waits_for_its_hook_and_leaves_the_owners_rollback_alone() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "good"})))?;
+    setup.shows("shop", "1:good::")?;
+    let mut broken = chart("shop", json!({"a": "bad", "hook": true}));
+    broken["spec"]["timeout"] = "5s".into();
+    setup.apply(&broken)?;
+    let start = r#"patch pod hook --subresource=status -p {"status":{"phase":"Running"}}"#;
+    eventually("the hook starts", WAIT_TIMEOUT, || setup.kubectl.run(start))?;
+    setup.has_status("shop", "of the last attempt still runs")?;
+    setup.sh("helm rollback shop 1")?;
+    setup.has_status("shop", "Deployed")?;
+    setup.shows("shop", "1:good::")?;
+    setup.apply(&chart("shop", json!({"a": "fixed"})))?;
+    setup.shows("shop", "4:fixed::")
+}
+
+#[test]
+fn claim_with_a_policy_of_its_own_is_upgraded_and_stays_when_the_chart_drops_it() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let annotations = json!({"helm.sh/resource-policy": "delete", "commit": "4821e937"});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "own", "annotations": annotations}, "spec": spec});
+    for (revision, a) in [(1, "first"), (2, "second")] {
+        setup.apply(&chart("shop", json!({"a": a, "extra": claim})))?;
+        setup.shows("shop", &format!("{revision}:{a}::"))?;
+        setup.has_status("shop", "Deployed")?;
+    }
+    prints(&setup.kubectl, r"get pvc own -o jsonpath={.metadata.annotations.helm\.sh/resource-policy}", "delete")?;
+    setup.apply(&chart("shop", json!({"a": "third"})))?;
+    setup.has_status("shop", "which stay because they may hold data")?;
+    prints(&setup.kubectl, "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}", "own")
+}
+
+#[test]
 fn failed_first_installation_of_a_chart_is_retried_and_keeps_its_persistent_volume_claim() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());

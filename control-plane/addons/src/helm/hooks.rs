@@ -1,0 +1,58 @@
+//! Keeps Helm from starting a hook beside the one that a failed or interrupted attempt has left running (ADR 0168).
+
+use api_client::{Client, Verb, escape};
+use api_machinery::{ObjectExt, Status};
+use serde_json::{Value, json};
+
+use super::error::ChartError;
+use super::release::Revision;
+use crate::objects::{Api, ObjectId};
+
+const HOOK: &str = "helm.sh/hook";
+const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
+
+/// Returns whether the live object is a hook that has not ended.
+fn is_unfinished(id: &ObjectId, live: &Value) -> bool {
+    let has_ended =
+        |condition: &Value| matches!(condition.text(&["type"]), "Complete" | "Failed") && condition["status"] == "True";
+    live.annotation(HOOK).is_some()
+        && match (&*id.group, &*id.kind) {
+            ("batch", "Job") => !live.list(&["status", "conditions"]).iter().any(has_ended),
+            ("", "Pod") => !matches!(live.text(&["status", "phase"]), "Succeeded" | "Failed"),
+            _ => false,
+        }
+}
+
+/// Returns whether a pod of the hook runs. One that has not started may never, because Helm has deleted the other hooks that it needs.
+async fn runs(api: &Api, id: &ObjectId, live: &Value) -> Result<bool, Status> {
+    let runs = |pod: &Value| {
+        let mut init = pod.list(&["status", "initContainerStatuses"]).iter();
+        pod.text(&["status", "phase"]) == "Running" || init.any(|container| container["state"].get("running").is_some())
+    };
+    if id.kind == "Pod" {
+        return Ok(runs(live));
+    }
+    let path = format!(
+        "/api/v1/namespaces/{}/pods?labelSelector={}",
+        id.namespace,
+        escape(&format!("{JOB_UID}={}", live.uid()))
+    );
+    Ok(api.get_json(&path).await?.list(&["items"]).iter().any(runs))
+}
+
+/// Fails while a hook of `revision` has not ended. It deletes those that do not run, and with `is_obsolete` all.
+pub async fn wait(client: &Client, revision: &Revision, is_obsolete: bool) -> Result<(), ChartError> {
+    let (mut api, mut running) = (Api::new(client.clone()), None);
+    for id in revision.hooks()? {
+        let Some((path, live)) = api.find(&id).await?.filter(|(_, live)| is_unfinished(&id, live)) else {
+            continue;
+        };
+        if !live.is_being_deleted() && (is_obsolete || !runs(&api, &id, &live).await?) {
+            // A Job then stays until its pods are gone.
+            let options = json!({"propagationPolicy": "Foreground", "preconditions": {"uid": live.uid()}});
+            client.raw(Verb::Delete, path, "application/json", options.to_string().into()).await?;
+        }
+        running.get_or_insert(id);
+    }
+    running.map_or(Ok(()), |id| Err(ChartError::HookRuns(id.to_string())))
+}
