@@ -9,7 +9,7 @@ mod claims;
 mod identity;
 mod plan;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ use crate::support::history::{
     Current, REVISION_HASH, STATEFUL_SET, ensure_current, revisions_of, template_of, truncate_history,
 };
 use crate::support::{
-    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_matching, index_orphans, is_namespace_terminating,
-    next_availability, owned_and_orphans, route_pods,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_matching, index_orphans, is_controlled_by,
+    is_namespace_terminating, next_availability, owned_and_orphans, route_pods,
 };
 use identity::ordinal;
 use plan::{Action, Revisions};
@@ -45,12 +45,20 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let claims: Informer<PersistentVolumeClaim> = context.informer();
     let (known, keys) = (sets.clone(), queue.clone());
     claims.on_change(move |change| {
-        // A pod may wait until the claim of an earlier one is gone.
-        if let Change::Deleted(claim) = change {
-            let mut owners = known.list_namespace(claim.namespace());
-            owners.retain(|set| claims::is_of(set, claim));
-            owners.iter().for_each(|set| keys.add(ObjectKey::of(set.as_ref())));
-        }
+        let claim = match change {
+            // A pod may wait until the claim of an earlier one is gone.
+            Change::Deleted(claim) => claim,
+            // The policy may have changed again while the cache lacked this.
+            Change::Applied { old: Some(old), new }
+                if old.metadata.owner_references != new.metadata.owner_references =>
+            {
+                new
+            }
+            Change::Applied { .. } => return,
+        };
+        let mut owners = known.list_namespace(claim.namespace());
+        owners.retain(|set| claims::is_of(set, claim));
+        owners.iter().for_each(|set| keys.add(ObjectKey::of(set.as_ref())));
     });
     Arc::new(StatefulSetController {
         context: context.clone(),
@@ -100,14 +108,16 @@ impl Controller for StatefulSetController {
         let candidates = owned_and_orphans(&self.pods, set, &selector);
         let is_member = |pod: &Pod| selector.matches(pod.labels()) && ordinal(set, pod).is_some();
         let pods = claim_matching(client, set, &is_member, candidates, None).await?;
+        let mut unowned = self.set_claim_owners(set, &pods).await;
         let history = revisions_of(client, &self.revisions, set, &selector).await?;
         let revisions = self.revisions(set, &history).await?;
         let now = self.context.now();
         let features = self.context.options.features;
         let actions = if set.is_deleting() { Vec::new() } else { plan::plan(set, &pods, &revisions, now, features)? };
         let mut failure: Option<Error> = None;
-        let mut deleted = HashSet::new();
-        for action in actions {
+        // A claim may still have an owner that it must not go with, or lack one that it should.
+        let is_held = |action: &Action| matches!(action, Action::Delete(pod) if unowned.contains_key(pod.uid()));
+        for action in actions.into_iter().filter(|action| !is_held(action)) {
             // A pod that waits for the deletion of its claim does not hold up the other pods of a parallel set.
             let is_independent = matches!((&failure, &action), (Some(Error::NotReady(_)), Action::Create { .. }));
             if failure.is_some() && !is_independent && !plan::follows_failed_creation(set, &action, features) {
@@ -120,17 +130,14 @@ impl Controller for StatefulSetController {
                 }
                 break;
             }
-            if let Action::Delete(pod) = action {
-                deleted.insert(pod.uid().to_owned());
-            }
         }
         if let Some(wait) = next_availability(&pods, plan::min_ready_seconds(set), now) {
             self.queue.add_after(key.clone(), wait);
         }
-        let status = plan::status(set, &pods, &deleted, &revisions, now, features);
+        let status = plan::status(set, &pods, &revisions, now, features);
         self.report(key, set, status).await?;
         self.clean_up_history(set, &history, &pods, &revisions).await?;
-        failure.map_or(retained, Err)
+        failure.or(unowned.pop_first().map(|(_, error)| error)).map_or(retained, Err)
     }
 }
 
@@ -172,10 +179,6 @@ impl StatefulSetController {
                 let updated = self.context.client.replace(&fixed, "").await;
                 self.recorded("Update", set, pod, updated.map(drop).map_err(Error::Api))
             }
-            Action::FixClaims { pod, condemned } => match self.fix_claims(set, pod, *condemned).await {
-                Ok(()) => Ok(()),
-                failure => self.recorded("Update", set, pod, failure),
-            },
         }
     }
 
@@ -251,7 +254,7 @@ impl StatefulSetController {
         Ok(())
     }
 
-    /// Applies `whenDeleted: Retain` to all claims of the set. The plan does not reach those whose pod is missing or must wait.
+    /// Applies `whenDeleted: Retain` to all claims of the set. That includes those whose pod is missing.
     async fn retain_claims(&self, set: &StatefulSet) -> Outcome {
         let mut outcome = Ok(());
         for claim in self.claims.by_owner(set.uid()) {
@@ -262,11 +265,28 @@ impl StatefulSetController {
         Ok(outcome?)
     }
 
-    async fn fix_claims(&self, set: &StatefulSet, pod: &Pod, condemned: bool) -> Outcome {
+    /// Gives the claims of all pods the owners that the retention policy requires, whatever state the pods are in. Returns the failures by
+    /// the pod's UID.
+    async fn set_claim_owners(&self, set: &StatefulSet, pods: &[Arc<Pod>]) -> BTreeMap<String, Error> {
+        let (mut failures, scales_down) = (BTreeMap::new(), plan::may_scale_down(set, pods, self.context.now()));
+        // The garbage collector may be orphaning the claims of a deleted set.
+        for pod in pods.iter().filter(|_| !set.is_deleting() && !claims::templates(set).is_empty()) {
+            if let failure @ Err(_) = self.fix_claims(set, pod, scales_down).await {
+                failures.extend(
+                    self.recorded("Update", set, pod, failure).err().map(|error| (pod.uid().to_owned(), error)),
+                );
+            }
+        }
+        failures
+    }
+
+    async fn fix_claims(&self, set: &StatefulSet, pod: &Pod, scales_down: bool) -> Outcome {
         for wanted in claims::of_pod(set, pod) {
             let Some(claim) = self.claims.get(&ObjectKey::new(set.namespace(), wanted.name())) else {
                 continue;
             };
+            // While a scale-down must wait, an eviction deletes no further claim.
+            let condemned = plan::is_condemned(set, pod) && (scales_down || is_controlled_by(&*claim, pod));
             if let Some(changed) = claims::with_owner(set, pod, &claim, condemned) {
                 if claims::has_other_controller(set, pod, &claim) {
                     let message = format!(

@@ -34,8 +34,8 @@ pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim>
             claim.metadata.namespace = set.metadata.namespace.clone();
             claim.metadata.labels.get_or_insert_default().extend(selected.clone());
             claim.status = None;
-            if deletes(set).0 {
-                claim.metadata.owner_references = Some(vec![owner_reference(set)]);
+            if deletes(set).0 && controller_of(&claim).is_none() {
+                claim.metadata.owner_references.get_or_insert_default().push(owner_reference(set));
             }
             claim
         })
@@ -182,6 +182,16 @@ mod tests {
         check("Delete", "Delete", true, "Operator db other", None);
         check("Delete", "Retain", false, "StatefulSet db former", None);
         check("Delete", "Delete", true, "Pod db-0 former", None);
+    }
+
+    #[test]
+    fn new_claim_keeps_the_owners_of_its_template() {
+        for (owner, expected) in [("Operator db other plain", "other set"), ("Operator db other", "other")] {
+            let mut set = set("Delete", "Retain");
+            set.spec.volume_claim_templates = Some(vec![claim(owner)]);
+            let owners = of_pod(&set, &pod()).remove(0).metadata.owner_references.unwrap();
+            assert_eq!(Vec::from_iter(owners.into_iter().map(|owner| owner.uid)).join(" "), expected);
+        }
     }
 
     #[test]

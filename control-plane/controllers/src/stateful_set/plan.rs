@@ -3,7 +3,6 @@
 //! Ordered sets take one step at a time: a pod is created only when all pods before it are ready, and deleted only when all pods are ready.
 //! Parallel sets create and delete all at once. Updates proceed one by one (or by `maxUnavailable`) from the highest ordinal.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use features::{Features, Gate, KubernetesVersion};
@@ -33,7 +32,6 @@ pub(super) enum Action {
     Delete(Arc<Pod>),
     EnsureClaims(Arc<Pod>),
     FixIdentity(Arc<Pod>),
-    FixClaims { pod: Arc<Pod>, condemned: bool },
 }
 
 pub(super) fn min_ready_seconds(set: &StatefulSet) -> i32 {
@@ -67,15 +65,23 @@ fn revision(pod: &Pod) -> &str {
 
 /// Whether a new pod of this ordinal is made from the update revision.
 fn starts_updated(set: &StatefulSet, ordinal: i32) -> bool {
-    let strategy = set.spec.update_strategy.as_ref();
-    if strategy.and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
-        return true;
-    }
+    rolling(set).is_none_or(|rolling| ordinal - first_ordinal(set) >= rolling.partition.unwrap_or(0))
+}
+
+/// Returns whether a scale-down removes the pod.
+pub(super) fn is_condemned(set: &StatefulSet, pod: &Pod) -> bool {
     let first = first_ordinal(set);
-    match strategy.and_then(|s| s.rolling_update.as_ref()) {
-        None => ordinal - first >= set.status.as_ref().and_then(|s| s.current_replicas).unwrap_or(0),
-        Some(rolling) => ordinal - first >= rolling.partition.unwrap_or(0),
-    }
+    ordinal(set, pod).is_some_and(|at| !(first..first.saturating_add(replicas(set))).contains(&at))
+}
+
+/// Returns whether the set removes its surplus pods now. An ordered one waits until all others are available.
+pub(super) fn may_scale_down(set: &StatefulSet, pods: &[Arc<Pod>], now: Timestamp) -> bool {
+    let available = pods.iter().filter(|pod| !is_condemned(set, pod) && serves(set, pod, now)).count();
+    is_parallel(set) || i32::try_from(available) == Ok(replicas(set))
+}
+
+fn serves(set: &StatefulSet, pod: &Pod, now: Timestamp) -> bool {
+    phase(pod) == "Running" && is_available(pod, min_ready_seconds(set), now) && !pod.is_deleting()
 }
 
 struct Planner<'a> {
@@ -134,7 +140,7 @@ pub(super) fn plan(
 
 impl Planner<'_> {
     fn available(&self, pod: &Pod) -> bool {
-        phase(pod) == "Running" && is_available(pod, min_ready_seconds(self.set), self.now) && !pod.is_deleting()
+        serves(self.set, pod, self.now)
     }
 
     /// Plans the creation and repair of the StatefulSet's pods with the ordinals in `range`. Returns whether the rest of the plan must wait
@@ -163,9 +169,6 @@ impl Planner<'_> {
             if has_claims && is_pending {
                 self.actions.push(Action::EnsureClaims(pod.clone()));
             }
-            if has_claims && (is_pending || !is_awaited) {
-                self.actions.push(Action::FixClaims { pod: pod.clone(), condemned: false });
-            }
             if is_awaited {
                 return true;
             }
@@ -178,13 +181,8 @@ impl Planner<'_> {
 
     /// Deletes the pods beyond the desired replicas, highest ordinal first. Returns whether later steps must wait for that.
     fn condemned(&mut self, members: &[Option<Arc<Pod>>], condemned: &[(i32, Arc<Pod>)]) -> bool {
-        let has_claims = !claims::templates(self.set).is_empty();
         let lowest_first = members.iter().flatten().chain(condemned.iter().rev().map(|(_, pod)| pod));
         let first_unhealthy = lowest_first.into_iter().find(|pod| !self.available(pod)).map(|pod| pod.uid().to_owned());
-        // All of them at once: any of these pods may be deleted by others before its turn.
-        for (_, pod) in condemned.iter().filter(|_| has_claims) {
-            self.actions.push(Action::FixClaims { pod: pod.clone(), condemned: true });
-        }
         for (_, pod) in condemned {
             if pod.is_deleting() {
                 if self.ordered {
@@ -235,23 +233,14 @@ impl Planner<'_> {
 /// Returns whether `action` is still performed after a pod could not be created. A StatefulSet with the `Parallel` policy still scales
 /// down, which may free the quota that the creation needs.
 pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action, features: Features) -> bool {
-    let first = first_ordinal(set);
-    let range = first..first.saturating_add(replicas(set));
-    let scales_down = match action {
-        Action::FixClaims { condemned, .. } => *condemned,
-        Action::Delete(pod) => ordinal(set, pod).is_some_and(|at| !range.contains(&at)),
-        _ => false,
-    };
+    let scales_down = matches!(action, Action::Delete(pod) if is_condemned(set, pod));
     scales_down && is_parallel(set) && features.since(KubernetesVersion::V1_37)
 }
 
-/// Computes the StatefulSet's status. The pods whose UIDs are in `deleted` were just deleted, and already count as terminating, because
-/// they may be gone before the next reconciliation. This matters in a StatefulSet without `rollingUpdate`, where `status.currentReplicas`
-/// decides from which revision they are recreated.
+/// Computes the StatefulSet's status.
 pub(super) fn status(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
-    deleted: &HashSet<String>,
     revisions: &Revisions,
     now: Timestamp,
     features: Features,
@@ -260,7 +249,7 @@ pub(super) fn status(
     let mut counts = [0; 5];
     for pod in pods.iter().filter(|pod| !phase(pod).is_empty()) {
         let ready = phase(pod) == "Running" && is_ready(pod);
-        let stays = !pod.is_deleting() && !deleted.contains(pod.uid());
+        let stays = !pod.is_deleting();
         let holds = [
             true,
             ready,
@@ -349,7 +338,6 @@ mod tests {
             Action::Delete(pod) => format!("-{}", &pod.name()[3..]),
             Action::EnsureClaims(_) => "claims".into(),
             Action::FixIdentity(_) => "identity".into(),
-            Action::FixClaims { .. } => "owners".into(),
         };
         assert_eq!(actions.iter().map(line).collect::<Vec<_>>().join(" "), expect, "{pods:?}");
     }
@@ -408,18 +396,11 @@ mod tests {
     }
 
     #[test]
-    fn stateful_set_scale_down_sets_the_pvc_owners_for_all_surplus_pods_before_deleting_any_pod() {
-        let mut set = set(0, "OrderedReady", json!({"partition": 0}));
-        set.spec.volume_claim_templates = Some(vec![Default::default()]);
-        check(&set, &["0:new:ready", "1:new:ready"], "owners owners -1");
-    }
-
-    #[test]
     fn stateful_set_status_counts_current_and_updated_replicas_during_a_rollout() {
         let set = set(2, "OrderedReady", json!({"partition": 0}));
         let report = |pods: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-            let s = status(&set, &pods, &HashSet::new(), &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST);
+            let s = status(&set, &pods, &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST);
             format!(
                 "{} ready={:?} current={:?} updated={:?} {}",
                 s.replicas,
@@ -442,14 +423,11 @@ mod tests {
     }
 
     #[test]
-    fn stateful_set_pod_that_disappears_at_once_in_a_rolling_update_returns_at_the_new_revision() {
-        let mut set = set(2, "OrderedReady", json!(null));
-        let pods = [pod("0:old:ready"), pod("1:old:ready")];
-        let deleted = HashSet::from(["db-1".to_owned()]);
-        let now = Timestamp::UNIX_EPOCH;
-        set.status = Some(status(&set, &pods, &deleted, &revisions(), now, Features::NEWEST));
-        check(&set, &["0:old:ready"], "+1new");
-        check(&set, &[], "+0old");
+    fn pod_that_an_update_without_a_partition_has_deleted_returns_at_the_new_revision() {
+        let mut set = set(3, "Parallel", json!(null));
+        set.status = Some(StatefulSetStatus { current_replicas: Some(2), ..Default::default() });
+        check(&set, &["0:old:unready", "1:old:ready", "2:old:ready"], "-0");
+        check(&set, &["1:old:ready", "2:old:ready"], "+0new");
     }
 
     #[test]

@@ -158,6 +158,26 @@ async fn stateful_set_without_pods_releases_its_claims_when_its_policy_becomes_r
     cluster.stop().await;
 }
 
+#[tokio::test]
+async fn claim_stays_if_its_scale_down_is_taken_back_while_the_pod_terminates() {
+    let cluster = Cluster::without_nodes().await;
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let spec = json!({"replicas": 1, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]});
+    cluster.create_in::<StatefulSet>("default", workload(spec)).await;
+    cluster.eventually_count::<Pod>("default", 1).await;
+    cluster.merge::<Pod>("default", "w-0", json!({"metadata": {"finalizers": ["example.com/hold"]}})).await;
+    let is_owned = |claim: &PersistentVolumeClaim| claim.metadata.owner_references.iter().flatten().next().is_some();
+    cluster.merge::<StatefulSet>("default", "w", json!({"spec": {"replicas": 0}})).await;
+    cluster.eventually("default", "data-w-0", is_owned).await;
+    cluster.eventually("default", "w-0", |pod: &Pod| pod.metadata.deletion_timestamp.is_some()).await;
+
+    let back = json!({"spec": {"replicas": 1, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Retain"}}});
+    cluster.merge::<StatefulSet>("default", "w", back).await;
+    cluster.eventually("default", "data-w-0", |claim| !is_owned(claim)).await;
+    cluster.stop().await;
+}
+
 /// Waits until the controller has acted on the current spec of each StatefulSet.
 async fn settle_stateful_sets(cluster: &Cluster) {
     let is_seen =
