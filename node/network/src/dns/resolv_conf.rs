@@ -85,9 +85,9 @@ impl ResolvConf {
         cached.1.clone()
     }
 
-    /// Returns the states of the resolvers that are in use, without reading the file.
+    /// Returns the states of the resolvers that are in use.
     pub(super) fn states(&self) -> Vec<ResolverState> {
-        self.cached.lock().1.iter().map(|resolver| resolver.state()).collect()
+        self.resolvers().iter().map(|resolver| resolver.state()).collect()
     }
 }
 

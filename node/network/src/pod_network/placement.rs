@@ -113,6 +113,7 @@ impl<'a> Rules<'a> {
         self.of(chain).iter().filter(|rule| self.may_deny(rule)).any(|rule| match *without_state(&conditions(rule)) {
             ["-s" | "-d", text] => range(text).is_some_and(|range| range.contains(&self.pods)),
             ["!", "-s" | "-d", text] => range(text).is_some_and(|range| !range.contains(&self.pods)),
+            [] => target(rule).is_some_and(|inner| self.denies_all_pods(inner)),
             _ => false,
         })
     }
@@ -211,6 +212,7 @@ mod tests {
             (format!("FORWARD -s 192.0.2.0/24 -j Y; FORWARD -j X; Y -j X; {SMTP}"), "nowhere X"),
             (format!("FORWARD -j Y; FORWARD -j X; Y ! -s 192.0.2.0/24 -j RETURN; Y -j X; {SMTP}"), "nowhere X"),
             ("FORWARD -j X; X -s 10.0.0.0/8 -j DROP; X -j DROP".into(), "nowhere X"),
+            ("FORWARD -j X; X -j Y; X -j DROP; Y -s 10.0.0.0/8 -j DROP".into(), "nowhere X"),
             (format!("FORWARD -i eth1 -j X; {ACCEPT}; FORWARD -j X; {SMTP}"), "FORWARD last"),
         ] {
             let lines = rules.split("; ").map(|rule| format!("-A {rule}\n"));

@@ -41,7 +41,8 @@ const DNS_FIX: &str = "let the host's firewall accept port 53 from pods; reboot 
      if Docker publishes port 53, publish it at one address; \
      if the Service kube-dns selects pods, check those, and let their NetworkPolicies admit the cluster CIDR";
 const TRAFFIC_FIX: &str = "let the firewalls of these nodes forward the cluster CIDR, for which `xebec check` prints commands; \
-     look for routing rules of a VPN (`ip rule`); with plain routes, try `xebec cluster settings --set network-backend=vxlan`";
+     look for single denials (`iptables -S`) and for routing rules of a VPN (`ip rule`); \
+     with plain routes, try `xebec cluster settings --set network-backend=vxlan`";
 
 /// What the probes need from the node.
 pub(crate) struct Probes<'a> {

@@ -186,15 +186,9 @@ static NOTES: &[Note] = &[
     },
     Note {
         since: V0_7,
-        stops: false,
-        text: "the denials in a chain that ends with a drop also hold for pods, so check that these match no traffic that pods need",
-        affects: Affects::Machines("narrow-denials"),
-    },
-    Note {
-        since: V0_7,
         stops: true,
-        text: "these denials can cut off all pods, so accept the cluster CIDR before them or make sure that they spare it",
-        affects: Affects::Machines("wide-denials"),
+        text: "these denials now hold for pods too, so make sure that they match no traffic that pods need",
+        affects: Affects::Machines("passed-denials"),
     },
 ];
 

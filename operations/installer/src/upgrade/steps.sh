@@ -128,21 +128,20 @@ forwarding-rules)
     { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
         sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT|^-A (PREROUTING|OUTPUT) .*-j (DNAT|REDIRECT)/p'
     ;;
-narrow-denials | wide-denials)
+passed-denials)
     echo list:
-    # What may deny in a chain directly behind Xebec's jump. It is wide without an interface or protocol, or if only some packets are sent there.
+    # The rules with a condition that may deny, in the chain directly behind Xebec's jump and in those to which it leads.
     for save in iptables-save ip6tables-save; do
-        "$save" -t filter 2>/dev/null | awk -v step="$step" '
+        "$save" -t filter 2>/dev/null | awk '
+            function list(name,    n) {
+                if (!listed[name]++) for (n = 1; n <= NR; n++) if (chain[n] == name) { if (n in denial) print denial[n]; list(to[n]) }
+            }
             $1 != "-A" { next }
             behind == $2 && $(NF - 1) == "-j" { passed[$NF] = 1 }
-            { behind = /xebec-pods/ ? $2 : ""; rule = $0; sub(/ -m comment --comment ("[^"]*"|[^ ]*)/, "", rule); split(rule, words) }
-            words[3] != "-j" { chosen[$NF] = 1; if (/ -j / && !/ -j (ACCEPT|RETURN|N?F?LOG)/) { chain[NR] = $2; line[NR] = $0 } }
-            END {
-                for (n = 1; n <= NR; n++) if (n in chain && chain[n] in passed) {
-                    is_wide = chain[n] in chosen || line[n] !~ / -[iop] |state INVALID/
-                    if (is_wide == (step == "wide-denials")) print line[n]
-                }
-            }'
+            { behind = /xebec-pods/ ? $2 : ""; chain[NR] = $2; to[NR] = $NF }
+            { rule = $0; sub(/ -m comment --comment ("[^"]*"|[^ ]*)/, "", rule); split(rule, words) }
+            words[3] !~ /^-[jg]$/ && / -[jg] / && !/ -j (ACCEPT|RETURN|N?F?LOG( |$))/ { denial[NR] = $0 }
+            END { for (name in passed) list(name) }'
     done
     ;;
 node-archive)
