@@ -15,7 +15,7 @@ use super::security::webhook;
 /// Flags of the audit log.
 #[derive(Args, Debug, Clone)]
 pub struct AuditArgs {
-    /// Audit policy file (audit.k8s.io/v1) [default: writes by clients, and reads of Secrets, without bodies].
+    /// Audit policy file (audit.k8s.io/v1) [default: writes by clients, sessions in pods, and reads of Secrets, without bodies].
     #[arg(long, value_name = "FILE")]
     pub audit_policy_file: Option<PathBuf>,
     /// Path of the audit log: a file, - for standard output, or empty to disable it [default: server/audit.log in the data

@@ -175,7 +175,9 @@ impl WebhookServer {
         let client = match self.pools.as_ref().filter(|_| is_own) {
             Some(pools) => pools.as_ref().map_err(|e| transport(e.to_string()))?.client(),
             None => {
-                let pools = self.clients.pools(hop.location.clone(), &self.config.ca_bundle);
+                // A webhook must not make another one see a call of this server.
+                let anonymous = ClientFactory { credentials: None, ..self.clients.clone() };
+                let pools = anonymous.pools(hop.location.clone(), &self.config.ca_bundle);
                 pools.map_err(|e| transport(e.to_string()))?.client()
             }
         };
@@ -186,7 +188,6 @@ impl WebhookServer {
             *request.body_mut() = Full::new(body.clone());
             request.headers_mut().insert(CONTENT_TYPE, JSON);
         }
-        // A redirect must not carry a token to another server.
         let credentials = self.clients.credentials.as_ref().filter(|_| is_own);
         if let Some(value) = credentials.and_then(|all| all.authorization(&hop.location.authority())) {
             request.headers_mut().insert(AUTHORIZATION, value);

@@ -44,7 +44,7 @@ pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, AuditWebhookConfig, PolicyError};
 pub use endpoints::deadline::DEFAULT_REQUEST_TIMEOUT;
 pub use endpoints::origin::{Origin, Undo};
-pub use endpoints::yaml::{YamlError, parse as parse_yaml};
+pub use endpoints::yaml::{YamlError, parse as parse_yaml, parse_leniently as parse_yaml_leniently};
 pub use flow_control::InflightLimits;
 pub use handlers::allocation::allocations_of;
 pub use handlers::extension::{Extension, ExtensionRequest, Host, VirtualRequest, VirtualResource, Write};

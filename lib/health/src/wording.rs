@@ -92,6 +92,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn text_of_a_user_begins_no_line_and_commands_no_terminal() {
+        assert_eq!(on_one_line("é\r\nERROR\x1b[31m\t"), "é\\r\\nERROR\\u{1b}[31m\t");
+    }
+
+    #[test]
     fn error_cause_that_is_already_part_of_the_error_message_is_printed_only_once() {
         let chains: [(&[&str], &str); 4] = [
             (&["sync", "read a", "denied"], "sync: read a: denied"),

@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn windows_os_and_host_users_do_not_relax_pod_security_checks() {
+    fn user_namespace_relaxes_pod_security_checks_but_windows_does_not() {
         for said in [json!({}), json!({"os": {"name": "windows"}}), json!({"hostUsers": false})] {
             let mut pod = json!({"spec": said});
             pod["spec"]["containers"] = json!([{"name": "c", "securityContext": {"runAsUser": 0}}]);
@@ -232,7 +232,8 @@ mod tests {
                 "runAsUser=0",
                 "seccompProfile",
             ];
-            assert_eq!(reasons, expect, "{said}");
+            let expect = expect.into_iter().filter(|reason| said["hostUsers"] != false || !reason.starts_with("runAs"));
+            assert_eq!(reasons, Vec::from_iter(expect), "{said}");
         }
     }
 

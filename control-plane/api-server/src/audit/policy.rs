@@ -305,6 +305,8 @@ mod tests {
         check(&node, Method::GET, "/api/v1/namespaces/a/secrets/b", Level::None);
         check(&[], Method::POST, "/api/v1/namespaces/a/pods", Level::Metadata);
         check(&[], Method::POST, "/api/v1/namespaces/a/pods/b/exec", Level::Metadata);
+        check(&[], Method::GET, "/api/v1/namespaces/a/pods/b/exec", Level::Metadata);
+        check(&[], Method::GET, "/api/v1/namespaces/a/services/b/proxy/c", Level::Metadata);
         check(&node, Method::PATCH, "/api/v1/nodes/n/status", Level::None);
         check(&node, Method::PATCH, "/api/v1/nodes/n", Level::Metadata);
         check(&[], Method::PATCH, "/api/v1/nodes/n/status", Level::Metadata);

@@ -281,7 +281,10 @@ impl Record {
 
     /// Returns whether the request had no credentials, and has not succeeded.
     fn is_refused_stranger(&self) -> bool {
-        let has_succeeded = self.status.as_ref().is_some_and(|status| status["code"].as_u64() < Some(400));
+        let has_succeeded = self
+            .status
+            .as_ref()
+            .is_some_and(|status| status["code"].as_u64() < Some(400) && status["message"].is_null());
         self.user.as_ref().is_none_or(|user| user.name == "system:anonymous") && !has_succeeded
     }
 }

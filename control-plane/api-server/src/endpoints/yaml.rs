@@ -12,7 +12,7 @@ use api_machinery::{StrictError, any_value, parse_json};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use serde_saphyr::budget::BudgetBreach;
-use serde_saphyr::options::DuplicateKeyPolicy;
+use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Budget, Options};
 
 /// The maximum total size of a document's strings after its aliases are expanded.
@@ -69,6 +69,18 @@ fn exceeded_limit(error: &serde_saphyr::Error) -> Option<String> {
 pub fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
     let text = std::str::from_utf8(body)?;
     parse_as_json(text).map_or_else(|| parse_as_yaml(text), |value| Ok((value, None)))
+}
+
+/// Parses a document that another program has accepted, to learn which object it is. A value that looks like an infinite number, as the
+/// commit id `4821e937` does, is no error, and becomes the text `.inf`.
+///
+/// # Errors
+///
+/// Returns the parser's error.
+pub fn parse_leniently(text: &str) -> Result<Value, YamlError> {
+    let mut options = options(DuplicateKeyPolicy::LastWins);
+    options.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
+    parse_as_json(text).map_or_else(|| read(text, options), Ok)
 }
 
 /// Tries to parse the text as JSON, which programs send for applies and which parses several times faster than YAML. Returns `None` if the

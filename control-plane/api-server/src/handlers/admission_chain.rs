@@ -134,8 +134,7 @@ impl Core {
         self.validate(attributes).await
     }
 
-    /// Asks each admission plugin what must be committed together with the object, and returns their plans. The caller must keep the plans
-    /// until the write is done.
+    /// Asks each admission plugin what must be committed together with the object, and returns their plans.
     ///
     /// # Errors
     ///

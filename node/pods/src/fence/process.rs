@@ -158,7 +158,11 @@ impl Fence {
 /// Adds a killed pod to the list for the next agent, which is in memory, and then logs it.
 fn record(pod: &Fenced, list: &Path) -> io::Result<()> {
     let _ = list.parent().map(std::fs::create_dir_all);
-    let _ = File::options().create(true).append(true).open(list).map(|mut file| file.write_all(format!("{}\n", pod.uid).as_bytes()));
+    let _ = File::options()
+        .create(true)
+        .append(true)
+        .open(list)
+        .map(|mut file| file.write_all(format!("{}\n", pod.uid).as_bytes()));
     writeln!(io::stderr(), "{NAME}: killing the pod {}, because its node has not reached a master in time", pod.name)
 }
 

@@ -53,6 +53,32 @@ async fn plan_with(plugin: &ResourceQuota, resource: &str, object: Value) -> Res
 }
 
 #[tokio::test]
+async fn limited_resources_and_scopes_need_a_quota_that_covers_them() {
+    let objects = Arc::new(Objects::default());
+    let scope = json!({"scopeName": "PriorityClass", "operator": "In", "values": ["critical"]});
+    let limited = json!([{"resource": "pods", "matchContains": ["requests.cpu"], "matchScopes": [scope]}]);
+    let document = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ResourceQuotaConfiguration", "limitedResources": limited});
+    let plugin = ResourceQuota::new(objects.clone()).with_limited(Configuration::decode(document).unwrap());
+    let create = async |pod| plan_with(&plugin, "pods", pod).await.err().unwrap_or_default();
+    let mut critical = pod("p", None);
+    critical["spec"]["priorityClassName"] = "critical".into();
+    assert_eq!(create(pod("p", None)).await, "");
+    assert_eq!(
+        create(pod("p", Some("1"))).await,
+        "pods \"p\" is forbidden: insufficient quota to consume: requests.cpu"
+    );
+    assert_eq!(
+        create(critical.clone()).await,
+        "insufficient quota to match these scopes: [{PriorityClass In [critical]}]"
+    );
+
+    let mut covering = quota(json!({"pods": "1"}), json!({"pods": "0"}));
+    covering["spec"]["scopeSelector"] = json!({"matchExpressions": [scope]});
+    objects.put("", "resourcequotas", covering);
+    assert_eq!(create(critical).await, "");
+}
+
+#[tokio::test]
 async fn writes_are_charged_to_the_quota_and_rejected_beyond_it() {
     let objects = Arc::new(Objects::default());
     let pods = async |pod| plan_commit(&objects, "pods", pod).await;

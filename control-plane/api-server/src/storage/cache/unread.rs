@@ -104,6 +104,13 @@ mod tests {
     use crate::storage::store::Entry;
 
     #[test]
+    fn service_accounts_of_one_namespace_share_an_account() {
+        let [a, b, other] =
+            ["team:a", "team:b", "shop:a"].map(|name| Account::holder_of(&format!("system:serviceaccount:{name}")));
+        assert!(a == b && a != other && a != Account::holder_of("team"));
+    }
+
+    #[test]
     fn watch_is_charged_for_its_many_initial_objects_until_it_has_sent_them() {
         let value = r#"{"metadata":{}}"#;
         let entry = Entry { key: "/a".into(), value: value.into(), create_revision: 1, mod_revision: 1, lease: 0 };
