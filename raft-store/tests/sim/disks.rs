@@ -8,7 +8,6 @@ use raft_store::{Bootstrap, Error, MemberHealth};
 use rand::Rng;
 
 use super::host::{Backup, files_in};
-use super::libc_seam;
 use super::network::MILLI;
 use super::world::{World, name, url};
 

@@ -9,7 +9,6 @@ use raft_store::{Config, OpenError, Options, Store, fault};
 use tokio::runtime::Runtime;
 
 use super::history::Shared;
-use super::libc_seam;
 use super::network::{MILLI, Net};
 
 /// The state of the member that runs on a host.

@@ -12,7 +12,6 @@ mod disks;
 mod faults;
 mod history;
 mod host;
-mod libc_seam;
 mod links;
 mod network;
 mod outages;

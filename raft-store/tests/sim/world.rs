@@ -11,7 +11,6 @@ use rand::{Rng, SeedableRng};
 
 use super::history::{Latest, Shared, Watched, held};
 use super::host::{Host, HostState};
-use super::libc_seam;
 use super::network::{MILLI, Net};
 use super::workload::{Client, watch};
 

@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
-use api_client::{
-    Call, Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, User, Verb, is_not_found,
-};
-use api_server::{ApiServer, Config, MemoryStore, Security, SecurityConfig, SecurityParts, Settings};
+use api_client::{Call, Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, Verb, is_not_found};
+use api_server::{ApiServer, Security};
 use auth::LegacyToken;
 use bytes::Bytes;
 use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
@@ -18,13 +16,14 @@ use features::Features;
 use futures::FutureExt;
 use health::Health;
 use history::{History, Limits, Master, Space};
-use pki::{Pki, PkiConfig, TokenKeys};
+use pki::{Pki, TokenKeys};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{NODE, Nodes};
 use crate::faults::{Fault, Faulty};
+use crate::server;
 use crate::writes::Recorded;
 pub use api::{ADMIN, Api, fails};
 use clock::WAIT_TIMEOUT;
@@ -61,22 +60,6 @@ impl Master for HealthyMaster {
     fn is_leader(&self) -> bool {
         true
     }
-}
-
-fn superuser() -> Arc<User> {
-    let groups = vec!["system:masters".into(), "system:authenticated".into()];
-    Arc::new(User { name: "admin".into(), groups })
-}
-
-fn pki(directory: &std::path::Path) -> Pki {
-    let config = PkiConfig {
-        node_name: "master".into(),
-        advertise_address: [127, 0, 0, 1].into(),
-        service_address: [10, 43, 0, 1].into(),
-        cluster_domain: "cluster.local".into(),
-        tls_sans: Vec::new(),
-    };
-    Pki::load_or_create(directory, &config).expect("certificates")
 }
 
 fn options(pki: &Pki, directory: &std::path::Path) -> Options {
@@ -127,42 +110,13 @@ impl Cluster {
 
     async fn start_control_plane(change: impl FnOnce(&mut Options)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        let pki = pki(directory.path());
-        let url = "https://127.0.0.1:6443";
-        let parts = SecurityParts::new(
-            &pki,
-            SecurityConfig {
-                cluster_domain: "cluster.local".into(),
-                server_url: url.into(),
-                options: Default::default(),
-                default_tolerations: Default::default(),
-            },
-        )
-        .expect("security");
-        let config = Config {
-            listen: Some(([127, 0, 0, 1], 0).into()),
-            tls: None,
-            kubelet_tls: None,
-            root_keys: None,
-            audit: None,
-            settings: Settings {
-                inflight: Default::default(),
-                request_timeout: api_server::DEFAULT_REQUEST_TIMEOUT,
-                advertise_address: "127.0.0.1:6443".parse().expect("an address"),
-                service_cidr: ([10, 43, 0, 0].into(), 16),
-                service_ranges: Default::default(),
-                commit: String::new(),
-                features: Features::NEWEST,
-            },
-            extensions: vec![History::new(JOURNAL_LIMITS, HealthyMaster)],
-            health: Default::default(),
-            documents: Vec::new(),
-            security: Box::new(|inside| Security { authenticator: Arc::new(api::AlwaysAdmin), ..parts.build(inside) }),
-        };
-        let server = ApiServer::start(config, Arc::new(MemoryStore::default())).await.expect("an API server");
-        let client = Client::new(server.backend(), superuser());
-        server.ensure_default_roles().await.expect("roles");
-        api_server::ensure_security_objects(&client, &*server.reader(), &pki, Some(url)).await.expect("first objects");
+        let pki = server::pki(directory.path());
+        let mut config = server::config(&pki);
+        let secure = config.security;
+        config.security = Box::new(|inside| Security { authenticator: Arc::new(api::AlwaysAdmin), ..secure(inside) });
+        config.listen = Some(([127, 0, 0, 1], 0).into());
+        config.extensions = vec![History::new(JOURNAL_LIMITS, HealthyMaster)];
+        let (server, client) = server::start(config, &pki).await;
         let mut options = options(&pki, directory.path());
         change(&mut options);
         let faulty = Faulty::new(server.backend(), &[]);

@@ -19,6 +19,8 @@ mod orphans;
 mod quotas;
 mod ranges;
 mod scale;
+#[path = "../server/mod.rs"]
+mod server;
 mod storage_migration;
 mod stuck;
 mod tokens;

@@ -1,7 +1,7 @@
 //! Virtual time and randomness for the simulator's thread. When that thread would wait, virtual time jumps ahead instead, and its random
 //! numbers come from the simulation's seed instead of the kernel.
 //!
-//! Three functions of libc are replaced in this program. So the product, tokio, openraft and the standard library run unchanged, and their
+//! Three functions of libc are replaced in a program that uses this crate. So the product, tokio, openraft and the standard library run unchanged, and their
 //! behaviour depends only on the seed. Other threads (RocksDB's) get the real functions. `pread` is replaced for all threads, so that reads
 //! of a file can fail as they would on a bad disk block.
 #![allow(unsafe_code)]
@@ -21,6 +21,8 @@ static UNREADABLE: RwLock<Vec<(u64, u64)>> = RwLock::new(Vec::new());
 thread_local! {
     /// The clock of the simulated host that is running on this thread, in nanoseconds. It is `None` on threads that are not simulated.
     static CLOCK: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The time of day at which [`CLOCK`] showed zero, in nanoseconds since 1970. It is `None` on threads whose time of day is real.
+    static EPOCH: Cell<Option<u64>> = const { Cell::new(None) };
     /// The time up to which the clock of the simulated host that runs on this thread may advance.
     static LIMIT: Cell<u64> = const { Cell::new(0) };
     /// The simulated time until which the currently running host has nothing to do. It is `None` until that host becomes idle.
@@ -34,6 +36,11 @@ thread_local! {
 /// Sets this thread's clock to `nanos`. It stays there until the thread waits for something.
 pub fn set_clock(nanos: u64) {
     CLOCK.set(Some(nanos));
+}
+
+/// From now on this thread's time of day is its clock plus `nanos` since 1970.
+pub fn set_epoch(nanos: u64) {
+    EPOCH.set(Some(nanos));
 }
 
 /// Returns this thread's simulated time.
@@ -115,8 +122,13 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, len: size_t, flags: c_uint) 
 // SAFETY: the signature and the contract are those of clock_gettime(2): `time` may be written.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    match CLOCK.get() {
-        Some(nanos) if clock == libc::CLOCK_MONOTONIC => {
+    let origin = match clock {
+        libc::CLOCK_MONOTONIC => Some(0),
+        libc::CLOCK_REALTIME => EPOCH.get(),
+        _ => None,
+    };
+    match CLOCK.get().zip(origin).map(|(nanos, origin)| origin + nanos) {
+        Some(nanos) => {
             let shown = timespec {
                 tv_sec: (nanos / 1_000_000_000) as libc::time_t,
                 tv_nsec: (nanos % 1_000_000_000) as libc::c_long,
@@ -126,7 +138,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
             0
         }
         // SAFETY: as called.
-        _ => unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int },
+        None => unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int },
     }
 }
 
