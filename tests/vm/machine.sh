@@ -7,7 +7,7 @@
 # The folder of the cached disk, its release of Debian, and the packages that it has beside those of the system.
 DISK=$TOOLS/vm
 SUITE=trixie
-PREINSTALLED='e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat podman'
+PREINSTALLED='e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat podman wireguard-tools'
 
 install_qemu() {
     local tool updated= tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils podman)

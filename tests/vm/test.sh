@@ -3,6 +3,7 @@
 # Then an agent on the same machine, which boots without a master. VM_SCENARIOS=master or VM_SCENARIOS=offline runs one of the two.
 # VM_SCENARIOS=image runs the container image instead, which XEBEC_PACKAGES must hold.
 # VM_SCENARIOS=bundle or VM_SCENARIOS=deb follows the README on a stock machine instead.
+# VM_SCENARIOS=wireguard installs nothing, and runs the network's kernel tests of WireGuard.
 # It packs the test build, or installs the deb in the folder that XEBEC_PACKAGES names. Run by `make test-long PARTS=vm`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -14,6 +15,7 @@ cd "$(dirname "$0")/../.."
 . tests/vm/offline.sh
 . tests/vm/readme.sh
 . tests/vm/shutdown.sh
+. tests/vm/wireguard.sh
 
 : "${VM_SCENARIOS:=master offline}"
 [[ $VM_SCENARIOS != @(bundle|deb) ]] || use_stock_disk
@@ -159,6 +161,7 @@ trap '[ $? = 0 ] || { print_journal >&2; fail "the last step was: ${last_step-}"
 step "Preparing the machine" build
 case $VM_SCENARIOS in
 image) ;;
+wireguard) step "Preparing the network's tests" share_network_tests ;;
 bundle | deb) step "Preparing the packages" share_packages ;;
 *) step "Preparing the deb and the example's image" share_files ;;
 esac
@@ -166,6 +169,7 @@ boot
 wait_for_boot
 for scenario in $VM_SCENARIOS; do
     "check_$scenario"
+    [ "$scenario" != wireguard ] || continue
     [[ $scenario = @(image|bundle|deb) ]] || step "xebec uninstall --purge" run 'xebec uninstall --purge'
     wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left
 done

@@ -1,6 +1,7 @@
 //! Tests of the routes to other nodes, against a real kernel.
 
 mod cluster;
+mod encryption;
 mod paths;
 
 use serde_json::json;

@@ -126,6 +126,14 @@ impl Cluster {
         }
     }
 
+    /// Replaces the ExternalIP of a node that has one.
+    pub(super) fn set_external_ip(&self, node: &Node, ip: &str) {
+        let mut objects = self.objects.lock();
+        let object = objects.get_mut(&node.config.node_name).expect("its object");
+        object["status"]["addresses"][0]["address"] = ip.into();
+        list(&objects, &self.listed);
+    }
+
     /// Starts or restarts a node's routing task.
     pub(super) fn start(&self, node: &mut Node) {
         node.stop();

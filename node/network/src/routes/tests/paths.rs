@@ -8,7 +8,7 @@ use super::*;
 
 /// Creates two nodes that are attached to one switch, and returns the switch's namespace and the nodes. Each node gets `addresses`, with
 /// `N` replaced by the node's number.
-fn on_a_switch(cluster: &Cluster, addresses: &[&str]) -> (Namespace, [Node; 2]) {
+pub(super) fn on_a_switch(cluster: &Cluster, addresses: &[&str]) -> (Namespace, [Node; 2]) {
     let switch = Namespace::new();
     switch.sh("ip link add switch type bridge; ip link set switch up");
     let nodes = [1, 2].map(|n| {
@@ -20,19 +20,19 @@ fn on_a_switch(cluster: &Cluster, addresses: &[&str]) -> (Namespace, [Node; 2]) 
     (switch, nodes)
 }
 
-fn filter(switch: &Namespace, rules: &str) {
+pub(super) fn filter(switch: &Namespace, rules: &str) {
     switch.sh(&format!(
         "nft 'flush ruleset; table bridge t {{ chain c {{ type filter hook forward priority 0; {rules}; }}; }}'"
     ));
 }
 
-fn start(cluster: &Cluster, nodes: &mut [Node; 2]) {
+pub(super) fn start(cluster: &Cluster, nodes: &mut [Node; 2]) {
     nodes.iter_mut().for_each(|node| cluster.start(node));
 }
 
 /// Creates two nodes with the same InternalIP, each behind a router that translates it to 203.0.113.N. Only the first `known` nodes have
 /// that address as their ExternalIP and can be reached at it.
-fn behind_nat(cluster: &Cluster, known: u8) -> (Vec<Namespace>, [Node; 2]) {
+pub(super) fn behind_nat(cluster: &Cluster, known: u8) -> (Vec<Namespace>, [Node; 2]) {
     let mut routers = vec![Namespace::new()];
     routers[0].sh("ip link add switch type bridge; ip link set switch up");
     let nodes = [1, 2].map(|n| {
@@ -240,49 +240,4 @@ fn pods_cannot_inject_packets_into_the_vxlan_tunnel() {
         node.host.sh("nft delete table inet xebec-tunnel");
     }
     eventually("without the rules they arrive", || tried(a, b) == [true; 3], || format!("{:?}", tried(a, b)));
-}
-
-fn has_wireguard() -> bool {
-    Namespace::new().sh("ip link add name trial type wireguard 2>&1 || true").is_empty()
-}
-
-#[test]
-fn wireguard_without_its_kernel_module_fails_the_health_check_and_adds_no_plain_route() {
-    let Some(cluster) = Cluster::new(Backend::WireGuard, V4) else {
-        return;
-    };
-    let (_switch, [mut node, _]) = on_a_switch(&cluster, &["192.0.2.N/24"]);
-    cluster.start(&mut node);
-    let problems = || format!("{:?}", node.health.problems());
-    eventually("the peer is named", || problems().contains("n2 has no WireGuard key"), problems);
-    assert_eq!(problems().contains("the kernel has no module wireguard"), !has_wireguard());
-    assert!(!node.shown().contains("eth0"));
-}
-
-#[test]
-fn wireguard_reaches_a_node_behind_nat() {
-    let Some(cluster) = Cluster::new(Backend::WireGuard, BOTH) else {
-        return;
-    };
-    if !has_wireguard() || node_io::find_program("wg").is_none() {
-        testbed_core::skip::because("it needs the kernel module wireguard and the program wg");
-        return;
-    }
-    let (routers, mut nodes) = behind_nat(&cluster, 1);
-    filter(&routers[0], "ether type ip udp dport != 51820 udp sport != 51820 drop; ip protocol tcp drop");
-    start(&cluster, &mut nodes);
-    nodes[0].reaches(&nodes[1]);
-    nodes.iter().for_each(Node::settles);
-    let peers = |node: &Node| node.host.sh("wg show xebec-wg peers");
-    let before = peers(&nodes[0]);
-
-    nodes[1].host.ip("link del xebec-wg");
-    cluster.start(&mut nodes[1]);
-    nodes[0].reaches(&nodes[1]);
-    assert_eq!(peers(&nodes[0]), before, "the key outlasts a restart");
-
-    std::fs::remove_file(nodes[1].config.agent_dir.join("network/wireguard.key")).expect("a key");
-    cluster.start(&mut nodes[1]);
-    eventually("the old key goes", || !peers(&nodes[0]).contains(&before), || peers(&nodes[0]));
-    nodes[1].reaches(&nodes[0]);
 }
