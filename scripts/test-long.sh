@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(slow long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
+all=(slow long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference hosts master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations,operator})
@@ -49,6 +49,7 @@ run_part() {
         ;;
     long-forms | install | upgrade | master-files | import | load) scripts/test.sh --profile "$1" ;;
     reference) scripts/setup-slow-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;
+    hosts) scripts/setup-slow-tests.sh && scripts/test.sh --profile "$1" ;;
     migrate) scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && tests/migrate/test.sh "$CARGO_TARGET_DIR/quick" ;;
     clients) scripts/setup-slow-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;
     tenants)
@@ -73,7 +74,7 @@ run_part() {
         local scenarios status=0
         scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" || return
         [ -z "${VM_SCENARIOS-}" ] || { tests/vm/test.sh; return; }
-        for scenarios in 'master offline' bundle deb; do VM_SCENARIOS=$scenarios tests/vm/test.sh || status=1; done
+        for scenarios in 'master offline' bundle deb wireguard; do VM_SCENARIOS=$scenarios tests/vm/test.sh || status=1; done
         return $status
         ;;
     chaos) for one in "${chaos_parts[@]}"; do run_part "$one" || return; done ;;

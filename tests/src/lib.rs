@@ -13,7 +13,7 @@ mod websocket;
 
 pub use certificates::Certificates;
 pub use curl::Curl;
-pub use firewall::{Ufw, firewall_commands};
+pub use firewall::{Firewalld, Ufw, firewall_commands, firewall_commands_for};
 pub use identity_provider::IdentityProvider;
 pub use pages::{bare, block, no_procedure_left_out, no_witness_command_left_out, nothing_left_out};
 pub use testbed::*;

@@ -2,6 +2,7 @@
 
 mod cargo_install;
 mod clients;
+mod hosts;
 mod import;
 mod install;
 mod load;
