@@ -46,11 +46,14 @@ fn assert_is_encrypted(switch: &Namespace) {
     assert_eq!(seen, [true, false, false], "{}", switch.sh("nft list ruleset"));
 }
 
-/// Gives a NAT router another public address, and with that ends its mappings. Its MAC address changes too, or its neighbour would still
-/// reach it at the old address.
+/// Gives a NAT router another public address. Its provider drops what the router's forwarded port still sends from the old one. Its MAC
+/// address changes too, or its neighbour would still reach it there.
 fn move_router(router: &Namespace, public: &str) {
     router.sh("ip -4 addr flush dev eth0 && ip link set eth0 address 02:00:00:00:00:01");
     router.ip(&format!("addr add {public}/24 dev eth0"));
+    router.sh(&format!(
+        "nft 'table ip provider {{ chain o {{ type filter hook postrouting priority 200; oifname eth0 ip saddr != {public} drop; }}; }}'"
+    ));
 }
 
 fn assert_recovers(nodes: &[Node; 2], seconds: u64) {
@@ -133,6 +136,20 @@ fn node_behind_nat_follows_a_peer_to_its_new_address_within_seconds() {
     cluster.set_external_ip(&nodes[0], "203.0.113.11");
     assert_recovers(&nodes, 10);
     assert_is_encrypted(&routers[0]);
+}
+
+#[test]
+fn node_behind_nat_follows_a_peer_that_moved_while_its_agent_was_down() {
+    let Some(cluster) = with_wireguard() else { return };
+    let (routers, mut nodes) = behind_nat(&cluster, 1);
+    start(&cluster, &mut nodes);
+    nodes.iter().for_each(Node::settles);
+
+    nodes[1].stop();
+    move_router(&routers[1], "203.0.113.11");
+    cluster.set_external_ip(&nodes[0], "203.0.113.11");
+    cluster.start(&mut nodes[1]);
+    assert_recovers(&nodes, 120);
 }
 
 /// As after a power cut at the home of a machine that has no battery for its clock.
