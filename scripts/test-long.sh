@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(slow long-forms simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference hosts master-files import migrate clients tenants soak load cargo-install vm chaos)
+all=(slow long-forms simulation install platforms arm64 node-simulation controller-simulation containerd kubelet comparisons upgrade reference hosts master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations,operator})
@@ -70,6 +70,7 @@ run_part() {
     arm64) tests/platforms/test-arm64.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
+    controller-simulation) SIM_SEEDS=${SIM_SEEDS:-0..5000} scripts/test.sh --profile "$1" ;;
     vm)
         local scenarios status=0
         scripts/setup-slow-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" || return

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::world::{CLAIMS, PODS, State, World, has_ended, image, pause};
 
 pub const NODES: [&str; 3] = ["a", "b", "c"];
-/// The beginning of the name of an image that never becomes ready.
+/// An image that never becomes ready.
 pub const BROKEN: &str = "broken";
 const LONGEST_STEP: Duration = Duration::from_secs(3);
 /// How long the pod of a Job runs.
@@ -68,7 +68,7 @@ async fn run_pod(world: Arc<World>, pod: Value) {
     }
     pause(LONGEST_STEP).await;
     if !is_deleted(&world.state.borrow()) {
-        set_status(&world, &pod, "Running", !image(&pod).starts_with(BROKEN)).await;
+        set_status(&world, &pod, "Running", image(&pod) != BROKEN).await;
     }
     if pod["spec"]["restartPolicy"] == "Never" && timeout(WORK, world.until(is_deleted)).await.is_err() {
         set_status(&world, &pod, "Succeeded", false).await;

@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::workload::{Kind, Workload};
 use crate::world::{CLAIMS, PODS, REPLICA_SETS, State, has_ended, image, phase, serves};
 
-/// No scenario needs as many pods.
-const MOST_PODS: usize = 150;
+/// No step needs as many pods. A loop soon reaches this number, whereas its pacing would later look like rest.
+const MOST_PODS: usize = 20;
 
 /// The limits of an update.
 pub struct Limits {
@@ -79,7 +79,8 @@ pub struct Judge {
     abandoned: BTreeSet<String>,
     /// The names of the pods that were removed from the API while their node still ran them.
     ghosts: BTreeSet<String>,
-    pods_made: usize,
+    /// The number of pods that were made since the user's last step.
+    pub pods_made: usize,
 }
 
 impl Judge {

@@ -28,15 +28,13 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Image,
-    Undo,
     Scale,
     Policy,
     Suspend,
     /// Pods that are deleted keep running from now on, or no longer do.
     Linger,
-    Unready,
-    Evict,
-    Fail,
+    /// A pod is no longer ready, fails or is evicted.
+    Disturb,
     /// The workload is deleted and created again.
     Replace,
 }
@@ -71,16 +69,19 @@ pub async fn play(seed: u64, api: Arc<dyn Backend>) {
     user.finish().await;
 }
 
-/// Draws the steps of a scenario. They are of three kinds only, so that they meet each other often.
+/// Draws the steps of a scenario. They are of a few kinds only, so that they meet each other often.
 fn draw_steps(random: &mut StdRng, kind: Kind) -> Vec<Step> {
-    use Step::{Evict, Fail, Image, Linger, Policy, Replace, Scale, Suspend, Undo, Unready};
+    use Step::{Disturb, Image, Linger, Policy, Replace, Scale, Suspend};
     let (main, others): (&[Step], &[Step]) = match kind {
-        Kind::DaemonSet => (&[Image], &[Undo, Linger, Unready, Evict, Fail, Replace]),
-        Kind::Deployment => (&[Image], &[Undo, Scale, Linger, Unready, Evict, Fail, Replace]),
-        Kind::Job => (&[Evict, Fail], &[Suspend, Linger, Evict, Fail]),
-        Kind::StatefulSet => (&[Image, Scale], &[Undo, Scale, Policy, Policy, Linger, Unready, Evict, Fail, Replace]),
+        Kind::DaemonSet => (&[Image], &[Disturb, Linger, Replace]),
+        Kind::Deployment => (&[Image], &[Disturb, Linger, Replace, Scale]),
+        Kind::Job => (&[Disturb], &[Disturb, Linger, Suspend]),
+        Kind::StatefulSet => pick(
+            random,
+            &[(&[Image][..], &[Disturb, Linger, Replace, Scale][..]), (&[Scale, Policy], &[Disturb, Linger, Replace])],
+        ),
     };
-    let kinds = [pick(random, main), pick(random, others), pick(random, others)];
+    let kinds = [main, &[pick(random, others), pick(random, main), pick(random, others)]].concat();
     Vec::from_iter((0..STEPS).map(|_| pick(random, &kinds)))
 }
 
@@ -111,26 +112,21 @@ impl User {
 
     async fn take(&mut self, step: Step) {
         self.world.log(format_args!("STEP: {step:?}"));
-        let is_update = matches!(step, Step::Image | Step::Undo);
+        let is_update = step == Step::Image;
         if is_update && self.has_rested && self.workload.is_whole(&self.world.state.borrow()) {
             self.world.judge.lock().limits = Some(Limits::of(&self.workload));
         } else if !is_update && !matches!(step, Step::Policy | Step::Linger) {
             self.world.judge.lock().limits = None;
         }
-        self.has_rested = false;
+        (self.has_rested, self.world.judge.lock().pods_made) = (false, 0);
         let (random, workload) = (&mut self.random, &mut self.workload);
         match step {
-            Step::Image => workload.set_image(&format!(
-                "{}-{}",
-                pick(random, &["good", "good", BROKEN]),
-                random.random_range(1..9)
-            )),
-            Step::Undo => workload.set_image(FIRST_IMAGE),
+            Step::Image => workload.set_image(pick(random, &[FIRST_IMAGE, "good-1", "good-2", "good-3", BROKEN])),
             Step::Scale => workload.spec["replicas"] = random.random_range(0..5).into(),
             Step::Policy => workload.spec["persistentVolumeClaimRetentionPolicy"] = draw_policy(random),
             Step::Suspend => workload.spec["suspend"] = (!workload.spec.flag(&["suspend"])).into(),
             Step::Linger => return self.world.lingers.send_modify(|lingers| *lingers = !*lingers),
-            Step::Unready | Step::Evict | Step::Fail => return self.disturb_pod(step).await,
+            Step::Disturb => return self.disturb_pod().await,
             Step::Replace => {
                 self.delete(&["Background", "Foreground", "Orphan"]).await;
                 return self.create().await;
@@ -139,13 +135,15 @@ impl User {
         self.edit().await;
     }
 
-    async fn disturb_pod(&mut self, step: Step) {
+    async fn disturb_pod(&mut self) {
         let pods = self.pods(serves);
-        match (pods.choose(&mut self.random), step) {
+        match (
+            pods.choose(&mut self.random),
+            pick(&mut self.random, &[Some("Running"), Some("Running"), Some("Failed"), None]),
+        ) {
             (None, _) => {}
-            (Some(pod), Step::Unready) => set_status(&self.world, pod, "Running", false).await,
-            (Some(pod), Step::Fail) => set_status(&self.world, pod, "Failed", false).await,
-            (Some(pod), _) => self.evict(pod).await,
+            (Some(pod), Some(phase)) => set_status(&self.world, pod, phase, false).await,
+            (Some(pod), None) => self.evict(pod).await,
         }
     }
 
@@ -227,7 +225,7 @@ impl User {
         self.world.lingers.send_replace(false);
         if self.workload.kind == Kind::Job {
             self.workload.spec["suspend"] = false.into();
-        } else if self.workload.image().starts_with(BROKEN) {
+        } else if self.workload.image() == BROKEN {
             self.workload.set_image(FIRST_IMAGE);
         }
         self.workload.remove_partition();
@@ -237,7 +235,7 @@ impl User {
         let is_manual = self.workload.strategy()["type"] == "OnDelete";
         let is_ordered = self.workload.kind == Kind::StatefulSet && self.workload.spec["podManagementPolicy"].is_null();
         for pod in self.pods(|pod| !has_ended(pod)) {
-            let is_broken = image(&pod).starts_with(BROKEN);
+            let is_broken = image(&pod) == BROKEN;
             if is_manual && image(&pod) != self.workload.image() || is_ordered && is_broken {
                 self.evict(&pod).await;
             } else if !is_broken && !serves(&pod) {
@@ -249,6 +247,7 @@ impl User {
         assert!(self.workload.is_fulfilled(&self.world.state.borrow()), "the workload does not stay as asked for");
         self.draw_fault();
         self.delete(&["Background", "Foreground"]).await;
+        self.expect("its pods are gone", |state| state.all(PODS).all(has_ended)).await;
         self.rest().await;
     }
 }
