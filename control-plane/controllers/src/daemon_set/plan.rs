@@ -54,11 +54,12 @@ fn has_hash(pod: &Pod, hash: &str) -> bool {
     pod.labels().get(REVISION_HASH).is_some_and(|label| label == hash)
 }
 
-/// Returns whether the pod has the current template's hash or generation.
+/// Returns whether the pod has the current template's hash or generation. The generation of a pod that is older than the set belongs to
+/// a predecessor.
 ///
 /// Upstream: `IsPodUpdated`.
 pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
-    let generation = pod.labels().get(POD_TEMPLATE_GENERATION);
+    let generation = pod.labels().get(POD_TEMPLATE_GENERATION).filter(|_| pod.created() >= set.created());
     has_hash(pod, hash) || generation.is_some_and(|label| set.annotation(TEMPLATE_GENERATION) == Some(label.as_str()))
 }
 
@@ -248,6 +249,15 @@ pub(super) mod tests {
             let found = (s.current_number_scheduled, s.number_ready, s.updated_number_scheduled);
             assert_eq!(found, expected, "{pods:?}");
         }
+    }
+
+    #[test]
+    fn adopted_pod_is_outdated_although_its_former_set_had_the_same_generation() {
+        let metadata = json!({"annotations": {TEMPLATE_GENERATION: "1"}, "creationTimestamp": "2026-02-01T00:00:00Z"});
+        let set: DaemonSet = serde_json::from_value(json!({"metadata": metadata})).expect("a daemon set");
+        let mut adopted = Arc::unwrap_or_clone(pod("a:old:ready"));
+        adopted.metadata.labels.get_or_insert_default().insert(POD_TEMPLATE_GENERATION.into(), "1".into());
+        assert!(!is_updated(&set, &adopted, "new") && is_updated(&set, &adopted, "old"));
     }
 
     #[test]
