@@ -221,6 +221,7 @@ impl World {
             if witness { store.member_add_witness(urls).await } else { store.member_add(urls, learner).await }
         });
         let response = self.await_response(&pending, 10_000);
+        let is_confirmed = matches!(response, Some(Ok(_)));
         match response {
             // It may have been added all the same.
             Some(Ok(_) | Err(Error::Timeout | Error::TimeoutLeaderFailed)) | None => {}
@@ -232,7 +233,8 @@ impl World {
         });
         let mut list: Vec<(String, String)> = known.collect();
         list.push((name(number), url(number, 0)));
-        self.add_host(Bootstrap::Existing { members: list });
+        // A deposed leader can let in a member whose addition is then dropped. Watches on that one would wait for ever.
+        self.start_host(Bootstrap::Existing { members: list }, !is_confirmed);
     }
 
     fn remove_member(&mut self) {

@@ -74,6 +74,11 @@ impl World {
     }
 
     pub fn add_host(&mut self, bootstrap: Bootstrap) -> usize {
+        self.start_host(bootstrap, false)
+    }
+
+    /// Like [`Self::add_host`], with a choice of [`Host::awaits_leader`].
+    pub fn start_host(&mut self, bootstrap: Bootstrap, awaits_leader: bool) -> usize {
         let number = self.hosts.len();
         let mut config = Config::new(self.dir.join(name(number)));
         config.name = name(number);
@@ -90,6 +95,7 @@ impl World {
         config.peer_urls_may_change = self.may_move;
         let rate = self.random.random_range(950_000..1_050_000);
         let mut host = Host::new(number, config, rate);
+        host.awaits_leader = awaits_leader;
         host.start(&self.history);
         self.hosts.push(host);
         number
