@@ -135,13 +135,13 @@ fn deletes_its_claims(object: &Value) -> bool {
     object.text(&["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"]) == "Delete"
 }
 
-/// Returns the UID and the `ObjectId` of each owner in the object's `ownerReferences`.
 /// Returns whether the claim is that of one of the pod's ephemeral volumes, which ends with every replacement of that pod.
 fn is_ephemeral(claim: &str, pod: &Value) -> bool {
     let mut volumes = pod.list(&["spec", "volumes"]).iter().filter(|volume| volume.get("ephemeral").is_some());
     volumes.any(|volume| claim == format!("{}-{}", pod.name(), volume.text(&["name"])))
 }
 
+/// Returns the UID and the `ObjectId` of each owner in the object's `ownerReferences`.
 fn owners(object: &Value) -> impl Iterator<Item = (String, ObjectId)> {
     object.owner_references().iter().map(|owner| {
         let id = ObjectId {

@@ -301,7 +301,12 @@ impl<'a> Charts<'a> {
         if !has_begun {
             self.set_status(chart, "Progressing", "").await?;
         }
-        if let Err(error) = helm.deploy(operation, source, &inputs).await {
+        let deployed = tokio::select! {
+            deployed = helm.deploy(operation, source, &inputs) => deployed,
+            // After its hooks, Helm would apply its objects over the owner's rollback.
+            () = release.reaches(&self.api, last + 2) => Err(ChartError::Superseded),
+        };
+        if let Err(error) = deployed {
             // Helm may have failed before it wrote a revision, and the next one is then the owner's.
             record.attempt = Some(Attempt { digest, revision: release.last_number(&self.api).await?.min(last + 1) });
             self.save(chart, record).await?;

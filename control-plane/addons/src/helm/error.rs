@@ -26,7 +26,9 @@ pub enum ChartError {
     Helm(String),
     #[error("helm did not end within {0} s; raise spec.timeout")]
     Timeout(u64),
-    #[error("the record {0} of the release cannot be read; delete it")]
+    #[error(
+        "the record {0} of the release cannot be read, perhaps because its chart renders YAML that only Helm accepts; keep the record, and upgrade the release once with `helm` to a corrected chart"
+    )]
     Damaged(String),
     #[error(
         "another helm command has left the release in the state {0}; it counts as interrupted when spec.timeout has passed twice"
@@ -36,6 +38,8 @@ pub enum ChartError {
         "another helm command has left the release in the state {0}; it stays so until you change the chart or its values, or run `helm rollback`"
     )]
     Overtaken(String),
+    #[error("this attempt was ended, because another helm command has written a later revision")]
+    Superseded,
     #[error(
         "the hook {0} of the last attempt still runs; to end it, change the chart or its values, or delete the hook with --cascade=foreground"
     )]

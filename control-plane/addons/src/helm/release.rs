@@ -21,6 +21,7 @@ use crate::prune_exemptions::Reason;
 /// The maximum number of revisions that are read for one release. Helm keeps ten by default, and any number on request.
 const MAX_REVISIONS: usize = 1000;
 const PAGE: usize = 10;
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// The identity of a HelmChart's release: its name, its namespace and Helm's storage driver.
 pub struct Release {
@@ -69,6 +70,13 @@ impl Release {
         match self.newest(api, "status=deployed").await? {
             Some(deployed) => Ok(Some(deployed)),
             None => self.newest(api, "").await,
+        }
+    }
+
+    /// Returns once the release has a revision with this number.
+    pub async fn reaches(&self, api: &Api, number: u64) {
+        while !matches!(self.newest(api, &format!("version={number}")).await, Ok(Some(_))) {
+            tokio::time::sleep(POLL_PERIOD).await;
         }
     }
 

@@ -234,6 +234,20 @@ fn failed_upgrade_waits_for_its_hook_and_leaves_the_owners_rollback_alone() -> R
 }
 
 #[test]
+fn owners_rollback_ends_an_upgrade_that_waits_for_its_hook() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "good"})))?;
+    setup.shows("shop", "1:good::")?;
+    setup.apply(&chart("shop", json!({"a": "bad", "hook": true})))?;
+    eventually("the hook exists", WAIT_TIMEOUT, || setup.kubectl.run("get pod hook"))?;
+    setup.sh("helm rollback shop 1")?;
+    setup.has_status("shop", "Deployed")?;
+    setup.shows("shop", "1:good::")
+}
+
+#[test]
 fn claim_with_a_policy_of_its_own_is_upgraded_and_stays_when_the_chart_drops_it() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
