@@ -19,7 +19,6 @@ mod orphans;
 mod quotas;
 mod ranges;
 mod scale;
-#[path = "../server/mod.rs"]
 mod server;
 mod storage_migration;
 mod stuck;

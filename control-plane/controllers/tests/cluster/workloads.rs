@@ -159,7 +159,7 @@ async fn stateful_set_without_pods_releases_its_claims_when_its_policy_becomes_r
 }
 
 #[tokio::test]
-async fn claim_stays_if_its_scale_down_is_taken_back_while_the_pod_terminates() {
+async fn claim_stays_if_its_scale_down_is_undone_while_the_pod_terminates() {
     let cluster = Cluster::without_nodes().await;
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let spec = json!({"replicas": 1, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"},

@@ -26,7 +26,7 @@ const LONGEST_ELECTION: Duration = Duration::from_secs(5);
 pub struct Lag {
     pub plural: &'static str,
     pub until: Instant,
-    /// Whether the informer then lists anew, and so never sees the states in between.
+    /// Whether the informer then lists again, and so never sees the states in between.
     pub hides: bool,
 }
 

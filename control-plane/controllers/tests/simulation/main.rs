@@ -7,7 +7,7 @@
 mod leader;
 mod nodes;
 mod rules;
-#[path = "../server/mod.rs"]
+#[path = "../cluster/server.rs"]
 mod server;
 mod user;
 mod workload;

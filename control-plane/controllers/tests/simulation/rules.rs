@@ -71,7 +71,7 @@ impl Policy {
 }
 
 #[derive(Default)]
-pub struct Judge {
+pub struct Checker {
     /// The limits of the update, if it began with a whole workload, and nothing else has happened since.
     pub limits: Option<Limits>,
     pub policy: Policy,
@@ -83,7 +83,7 @@ pub struct Judge {
     pub pods_made: usize,
 }
 
-impl Judge {
+impl Checker {
     /// Notes that the user deletes the workload, with or without its dependents.
     pub fn note_deletion(&mut self, state: &State, cascades: bool) {
         if cascades && self.policy.with_set {

@@ -23,7 +23,7 @@ const STEPS: usize = 7;
 const QUIET: Duration = Duration::from_secs(60);
 const LONGEST_LAG: Duration = Duration::from_secs(20);
 /// How long the user waits for anything.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -114,11 +114,11 @@ impl User {
         self.world.log(format_args!("STEP: {step:?}"));
         let is_update = step == Step::Image;
         if is_update && self.has_rested && self.workload.is_whole(&self.world.state.borrow()) {
-            self.world.judge.lock().limits = Some(Limits::of(&self.workload));
+            self.world.checker.lock().limits = Some(Limits::of(&self.workload));
         } else if !is_update && !matches!(step, Step::Policy | Step::Linger) {
-            self.world.judge.lock().limits = None;
+            self.world.checker.lock().limits = None;
         }
-        (self.has_rested, self.world.judge.lock().pods_made) = (false, 0);
+        (self.has_rested, self.world.checker.lock().pods_made) = (false, 0);
         let (random, workload) = (&mut self.random, &mut self.workload);
         match step {
             Step::Image => workload.set_image(pick(random, &[FIRST_IMAGE, "good-1", "good-2", "good-3", BROKEN])),
@@ -172,7 +172,7 @@ impl User {
 
     async fn write(&self, verb: Verb, target: &str, spec: Value) {
         self.world.log(&spec);
-        self.world.judge.lock().policy.include(&self.workload);
+        self.world.checker.lock().policy.include(&self.workload);
         self.world.send(verb, target, json!({"metadata": {"name": NAME}, "spec": spec})).await.expect("it is valid");
     }
 
@@ -181,14 +181,14 @@ impl User {
         let (propagation, plural) = (pick(&mut self.random, propagations), self.workload.plural());
         self.world.log(propagation);
         self.world.lingers.send_replace(false);
-        self.world.judge.lock().note_deletion(&self.world.state.borrow(), propagation != "Orphan");
+        self.world.checker.lock().note_deletion(&self.world.state.borrow(), propagation != "Orphan");
         let options = json!({"propagationPolicy": propagation});
         self.world.send(Verb::Delete, &format!("{plural}/{NAME}"), options).await.expect("it exists");
         self.expect("the workload is gone", |state| state.get(plural, NAME).is_none()).await;
     }
 
     async fn expect(&self, what: &str, holds: impl FnMut(&State) -> bool) {
-        if timeout(PATIENCE, self.world.until(holds)).await.is_err() {
+        if timeout(WAIT_TIMEOUT, self.world.until(holds)).await.is_err() {
             let state = self.world.state.borrow();
             let plurals = [self.workload.plural(), REPLICA_SETS, PODS];
             for object in plurals.iter().flat_map(|plural| state.all(plural)) {
@@ -208,10 +208,10 @@ impl User {
         let (start, quiet_at) = (Instant::now(), || *self.world.last_write.lock() + QUIET);
         sleep_until(start + QUIET).await;
         while quiet_at() > Instant::now() {
-            assert!(start.elapsed() < PATIENCE, "the controllers do not come to rest");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "the controllers do not come to rest");
             sleep_until(quiet_at()).await;
         }
-        let policy = &mut self.world.judge.lock().policy;
+        let policy = &mut self.world.checker.lock().policy;
         *policy = Policy::default();
         policy.include(&self.workload);
         self.has_rested = true;
@@ -221,7 +221,7 @@ impl User {
     async fn finish(&mut self) {
         self.rest().await;
         self.world.log("STEP: the user stops");
-        self.world.judge.lock().limits = None;
+        self.world.checker.lock().limits = None;
         self.world.lingers.send_replace(false);
         if self.workload.kind == Kind::Job {
             self.workload.spec["suspend"] = false.into();

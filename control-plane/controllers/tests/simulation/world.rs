@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::rules::Judge;
+use crate::rules::Checker;
 use crate::server::superuser;
 
 pub const PODS: &str = "pods";
@@ -53,7 +53,7 @@ pub struct World {
     pub state: watch::Sender<State>,
     /// Whether pods that are deleted keep running, as with a long grace period.
     pub lingers: watch::Sender<bool>,
-    pub judge: Mutex<Judge>,
+    pub checker: Mutex<Checker>,
     /// When anybody last tried to write, even in vain.
     pub last_write: Mutex<Instant>,
     start: Instant,
@@ -61,9 +61,9 @@ pub struct World {
 
 impl World {
     pub fn start(api: Arc<dyn Backend>) -> Arc<Self> {
-        let (state, lingers, judge) = Default::default();
+        let (state, lingers, checker) = Default::default();
         let start = Instant::now();
-        let world = Arc::new(Self { api, state, lingers, judge, last_write: Mutex::new(start), start });
+        let world = Arc::new(Self { api, state, lingers, checker, last_write: Mutex::new(start), start });
         for (group, plural) in RESOURCES {
             tokio::spawn(world.clone().follow(group, plural));
         }
@@ -77,13 +77,13 @@ impl World {
                 RawEvent::Applied { json } => (json, true),
                 RawEvent::Deleted { json } => (json, false),
                 RawEvent::Synced => continue,
-                RawEvent::Restarted => panic!("the judge has missed changes of {plural}"),
+                RawEvent::Restarted => panic!("the checker has missed changes of {plural}"),
             };
             let object: Value = serde_json::from_slice(&json).expect("an object");
             self.state.send_modify(|state| {
                 let (objects, name) = (state.0.entry(plural).or_default(), object.name().to_owned());
                 let old = if exists { objects.insert(name, object.clone()) } else { objects.remove(&name) };
-                self.judge.lock().check(state, plural, old.as_ref(), exists.then_some(&object));
+                self.checker.lock().check(state, plural, old.as_ref(), exists.then_some(&object));
             });
         }
     }

@@ -82,8 +82,8 @@ fn new_cluster_has_vxlan_and_leaves_the_port_of_wireguard_to_a_service() -> Resu
     eventually("it has the port", TIMEOUT, || {
         contains(&kubectl.run("get service vpn")?, &node.host.address.to_string())
     })?;
-    let refusal = settings(&["--set=network-backend=wireguard"]).err();
-    contains(&format!("{refusal:?}"), "which the Service default/vpn has")?;
+    let rejection = settings(&["--set=network-backend=wireguard"]).err();
+    contains(&format!("{rejection:?}"), "which the Service default/vpn has")?;
 
     kubectl.run("delete service vpn")?;
     settings(&["--set=network-backend=wireguard"])?;
