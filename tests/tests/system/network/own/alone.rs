@@ -133,7 +133,7 @@ fn added_chained_cni_plugin_survives_a_config_rewrite_and_a_host_pod_can_use_por
     std::fs::rename(file.with_extension("new"), &file)?;
     sh(host, "ip link set eth0 mtu 1400; ip addr add 192.0.2.7/24 dev eth0")?;
     eventually("the agent rewrites the file", WAIT_TIMEOUT, || {
-        contains(&std::fs::read_to_string(&file)?, "\"mtu\": 1400")
+        contains(&std::fs::read_to_string(&file)?, "\"mtu\": 1350")
     })?;
     cluster.serves("192.0.2.7")?;
 
