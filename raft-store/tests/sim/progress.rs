@@ -61,7 +61,9 @@ impl World {
     pub fn require_steady_progress(&mut self, at: usize) {
         self.require(&format!("{} accepts writes steadily", name(at)), |world| {
             let term = world.term();
-            (0..3).all(|_| world.put(at, "probe", 0).is_ok()) && world.term() == term
+            let mut put =
+                || world.put(at, "probe", 0).inspect_err(|error| world.trace(&format!("a write fails: {error}")));
+            (0..3).all(|_| put().is_ok()) && world.term() == term
         });
     }
 
