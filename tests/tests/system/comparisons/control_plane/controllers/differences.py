@@ -27,6 +27,12 @@ DIFFERENCES: list[Difference] = [
         '{"172800": 87828, "28800": 29076, "600": 900, "none": 87828}',
         listed="The start of a signed certificate",
     ),
+    Difference(
+        "^statefulset-scaled-down-and-up-at-once(-new-leader)?/up$",
+        "Pod/db-1",
+        "no owner",
+        listed="A StatefulSet whose scale-down is undone while a pod terminates",
+    ),
     Difference("^claim-of-a-pinned-pod/", "null", '"n1"', listed="A `WaitForFirstConsumer` claim whose pod sets `nodeName`"),
     Difference(
         "^preemption-of-a-pod-that-is-being-bound/",
