@@ -94,6 +94,7 @@ const MARKS: &[(&str, End)] = &[
     ("external-provisioner.volume.kubernetes.io/finalizer", By("control-plane/controllers/src/volumes/provision.rs")),
     ("failure-domain.beta.kubernetes.io/region", User),
     ("failure-domain.beta.kubernetes.io/zone", User),
+    ("helm.sh/hook", User),
     ("helm.sh/resource-policy", WithObject),
     ("helmcharts.cattle.io/managed-by", User),
     ("helmcharts.helm.cattle.io/unmanaged", User),
