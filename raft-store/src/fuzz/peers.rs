@@ -200,7 +200,8 @@ fn changes() -> Vec<Vec<u8>> {
 }
 
 fn introductions() -> Vec<Vec<u8>> {
-    one(&ClusterInfo { cluster: 1, members: vec![(7, MemberInfo::default())], removed: vec![8], format: 2 })
+    let members = vec![(7, MemberInfo::default())];
+    one(&ClusterInfo { cluster: 1, members, removed: vec![8], format: 2, membership_index: Some(3) })
 }
 
 fn members() -> Vec<Vec<u8>> {

@@ -58,6 +58,9 @@ pub struct ClusterInfo {
     /// A member of version 0.6 adds the first user or role only if all others respond with at least [`AUTH_FORMAT`] here.
     #[serde(default)]
     pub format: u32,
+    /// The index of the log entry that gave these members. Version 0.6 does not send it.
+    #[serde(default)]
+    pub membership_index: Option<u64>,
 }
 
 pub struct PeerService {
@@ -269,6 +272,7 @@ impl PeerService {
             members: members.map(|(id, info)| (*id, info.clone())).collect(),
             removed: self.peers.roster().removed.into_iter().collect(),
             format: AUTH_FORMAT,
+            membership_index: metrics.membership_config.log_id().map(|id| id.index),
         }
     }
 }

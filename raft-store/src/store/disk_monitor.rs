@@ -9,6 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -16,7 +17,9 @@ use super::proposals::Proposals;
 use crate::command::Command;
 use crate::disk::{Disk, DiskNotice};
 use crate::peer::{Kind, Peers};
-use crate::raft::{Applied, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor};
+use crate::raft::{
+    Applied, ClusterInfo, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor,
+};
 use crate::{Alarm, AlarmKind, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -40,6 +43,8 @@ struct LowDisk {
     /// When each other voter last answered this member's report of low disk space. For a voter that has not answered yet, it is the time
     /// when the first report was sent.
     responded: BTreeMap<u64, Instant>,
+    /// The log index of the newest membership in the answers to the last report.
+    membership_index: Option<u64>,
     /// The members to which a leadership transfer has failed.
     tried: BTreeSet<u64>,
 }
@@ -91,7 +96,8 @@ impl DiskMonitor {
 
     async fn step_back(&self, low_disk: &mut LowDisk) {
         let own = self.peers.me.member;
-        let voters: BTreeSet<u64> = self.raft.voter_ids().collect();
+        let stored = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let voters: BTreeSet<u64> = stored.voter_ids().collect();
         // Raft has only just started.
         if voters.is_empty() {
             return;
@@ -105,7 +111,9 @@ impl DiskMonitor {
             let responded = low_disk.responded.get(&id);
             responded.is_some_and(|at| at.elapsed() < limits::DISK_NOTICE_HOLDS) && !low.contains(&id)
         };
-        let notice = self.disk.set_blocks_writes(is_needed(own, &voters, has_space));
+        // A member that can write nothing misses changes of the voters, and then cannot tell whether it is needed.
+        let is_current = low_disk.membership_index <= stored.log_id().map(|id| id.index);
+        let notice = self.disk.set_blocks_writes(is_current && is_needed(own, &voters, has_space));
         self.notify_peers(notice, low_disk).await;
         let mut unfit = low;
         // A leader that can write no more must make way even for the witness, which any transfer lets the others elect.
@@ -124,13 +132,12 @@ impl DiskMonitor {
         let calls = low_disk.responded.iter_mut().map(|(id, responded)| {
             let (link, body) = (self.peers.link(*id), body.clone());
             async move {
-                let call = link.call(Kind::Members, body, limits::DISK_LOOK_INTERVAL);
-                if call.await.is_ok() {
-                    *responded = Instant::now();
-                }
+                let answer = link.call(Kind::Members, body, limits::DISK_LOOK_INTERVAL).await.ok()?;
+                *responded = Instant::now();
+                serde_json::from_slice::<ClusterInfo>(&answer).ok()?.membership_index
             }
         });
-        join_all(calls).await;
+        low_disk.membership_index = join_all(calls).await.into_iter().flatten().max();
     }
 
     /// Clears the `NOSPACE` alarms that members older than Xebec 0.3 raise when their disk is low on space. Such a member clears its own
@@ -202,8 +209,6 @@ fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -
 
 #[cfg(test)]
 mod tests {
-    use openraft::async_runtime::WatchReceiver;
-
     use super::*;
     use crate::peer::PeerError;
 

@@ -309,6 +309,28 @@ pub fn failed_writes(world: &mut World) {
     world.calm();
 }
 
+/// Removes two of five voters while a third can write nothing, and so never learns of it. Checks that the other two go on writing.
+pub fn removal_beside_full_disk(world: &mut World) {
+    let mut voters = world.calm();
+    voters.sort_by_key(|at| Some(*at) != world.leader());
+    let (leader, full) = (voters[0], voters[1]);
+    world.hosts[full].writes_fail = true;
+    world.require("a write waits for space", |world| {
+        world.hosts[full].store().is_some_and(|store| store.disk_status().is_waiting)
+    });
+    for at in &voters[2..4] {
+        let id = world.member_id(*at);
+        world.require("a voter is removed", |world| {
+            let pending = world.call(leader, move |store| async move { store.member_remove(id).await });
+            matches!(world.await_response(&pending, 15_000), Some(Ok(_)))
+        });
+    }
+    // The full member gives up on a silent voter after five seconds.
+    world.pass(10_000);
+    assert!(world.put(leader, "probe", 0).is_ok(), "a majority has space, and writes are refused");
+    world.hosts[full].writes_fail = false;
+}
+
 /// Checks that a damaged member is not repaired while there is no healthy majority, and that it does not vote in elections during its
 /// repair.
 ///

@@ -13,7 +13,7 @@ type Scenario = (&'static str, &'static [usize], fn(&mut World));
 /// The host of the witness, which each cluster of two gets.
 pub const WITNESS: usize = 2;
 
-const ALL: [Scenario; 29] = [
+const ALL: [Scenario; 30] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -37,6 +37,7 @@ const ALL: [Scenario; 29] = [
     ("dead-address", &[3], places::dead_address),
     ("move-during-repair", &[3], places::move_during_repair),
     ("hung-follower", &[3], disks::hung_follower),
+    ("removal-beside-full-disk", &[5], disks::removal_beside_full_disk),
     ("followers-apart", &[3], links::followers_apart),
     ("transfer-without-taker", &[3], links::transfer_without_taker),
     ("no-commits", &[3], links::no_commits),
