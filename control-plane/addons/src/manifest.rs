@@ -1,5 +1,7 @@
 //! Parses the text of a manifest file into objects, and compresses them for storage. It does no I/O.
 
+mod head;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read};
@@ -90,12 +92,13 @@ impl Manifest {
 }
 
 /// Parses the YAML that Helm has rendered into objects. Duplicate keys are accepted here, although they are an error in a manifest file.
+/// Helm also accepts YAML that is not valid, and of such a document only the type and the metadata are read.
 /// The items of a list lose their resource policy, because `helm uninstall` reads only that of the whole document.
 pub fn rendered(text: &str) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     for (line, document) in documents(text) {
-        let value =
-            api_server::parse_yaml_leniently(document).map_err(|error| ManifestError::Syntax(error.to_string()))?;
+        let value = api_server::parse_yaml_leniently(document)
+            .or_else(|error| head::read(document).ok_or(ManifestError::Syntax(error.to_string())))?;
         if [value.name(), value.namespace()].contains(&".inf") {
             return Err(ManifestError::Syntax(format!("the name in line {line} looks like a number")));
         }

@@ -285,10 +285,10 @@ impl<'a> Charts<'a> {
         }
         let last = release.last_number(&self.api).await?;
         let attempt = record.attempt.as_ref().filter(|attempt| has_begun && last <= attempt.revision);
-        if let Some((attempt, unfinished)) = attempt.zip(current.as_ref().filter(|one| one.status() != "deployed")) {
-            hooks::wait(&self.client, unfinished, attempt.digest != digest).await?;
-        }
         let operation = self.prepare(release, current.as_ref(), attempt.is_some(), timeout).await?;
+        if let Some(failed) = release.last_failed(&self.api).await? {
+            hooks::wait(&self.client, &failed, attempt.is_none_or(|attempt| attempt.digest != digest)).await?;
+        }
         let base = if operation == Operation::Upgrade { release.base(&self.api).await? } else { None };
         let protected = match &base {
             Some(base) => data::protect(&self.client, base).await?,

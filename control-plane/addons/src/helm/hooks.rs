@@ -9,7 +9,7 @@ use super::release::Revision;
 use crate::objects::{Api, ObjectId};
 
 const HOOK: &str = "helm.sh/hook";
-const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
+const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 
 /// Returns whether the live object is a hook that has not ended.
 fn is_unfinished(id: &ObjectId, live: &Value) -> bool {
@@ -32,12 +32,18 @@ async fn runs(api: &Api, id: &ObjectId, live: &Value) -> Result<bool, Status> {
     if id.kind == "Pod" {
         return Ok(runs(live));
     }
-    let path = format!(
-        "/api/v1/namespaces/{}/pods?labelSelector={}",
-        id.namespace,
-        escape(&format!("{JOB_UID}={}", live.uid()))
-    );
-    Ok(api.get_json(&path).await?.list(&["items"]).iter().any(runs))
+    Ok(pods_of_job(api, id).await?.list(&["items"]).iter().any(runs))
+}
+
+async fn pods_of_job(api: &Api, id: &ObjectId) -> Result<Value, Status> {
+    let selector = format!("{JOB_NAME}={}", id.name);
+    api.get_json(&format!("/api/v1/namespaces/{}/pods?labelSelector={}", id.namespace, escape(&selector))).await
+}
+
+/// Returns whether pods of a Job are still ending. Helm does not wait for them when it deletes a hook that has failed.
+async fn is_ending(api: &Api, id: &ObjectId) -> Result<bool, Status> {
+    let is_ending = |pod: &Value| pod.is_being_deleted() && pod.text(&["status", "phase"]) == "Running";
+    Ok(id.kind == "Job" && pods_of_job(api, id).await?.list(&["items"]).iter().any(is_ending))
 }
 
 /// Fails while a hook of `revision` has not ended. It deletes those that do not run, and with `is_obsolete` all.
@@ -45,6 +51,9 @@ pub async fn wait(client: &Client, revision: &Revision, is_obsolete: bool) -> Re
     let (mut api, mut running) = (Api::new(client.clone()), None);
     for id in revision.hooks()? {
         let Some((path, live)) = api.find(&id).await?.filter(|(_, live)| is_unfinished(&id, live)) else {
+            if is_ending(&api, &id).await? {
+                running.get_or_insert(id);
+            }
             continue;
         };
         if !live.is_being_deleted() && (is_obsolete || !runs(&api, &id, &live).await?) {

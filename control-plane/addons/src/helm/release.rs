@@ -73,6 +73,11 @@ impl Release {
         }
     }
 
+    /// Returns the newest revision that has not succeeded. A rollback leaves its hooks running.
+    pub async fn last_failed(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
+        self.newest(api, "status in (failed,pending-install,pending-upgrade)").await
+    }
+
     /// Returns once the release has a revision with this number.
     pub async fn reaches(&self, api: &Api, number: u64) {
         while !matches!(self.newest(api, &format!("version={number}")).await, Ok(Some(_))) {

@@ -230,7 +230,8 @@ fn failed_upgrade_waits_for_its_hook_and_leaves_the_owners_rollback_alone() -> R
     setup.has_status("shop", "Deployed")?;
     setup.shows("shop", "1:good::")?;
     setup.apply(&chart("shop", json!({"a": "fixed"})))?;
-    setup.shows("shop", "4:fixed::")
+    setup.shows("shop", "4:fixed::")?;
+    prints(&setup.kubectl, "get pods -o name", "")
 }
 
 #[test]
