@@ -92,7 +92,11 @@ pub fn exists(path: &str) -> bool {
 
 /// Returns the name under which the file of `--config` is recorded, or `None` if that path stands for another file at each call.
 pub fn key(file: &Path) -> Option<String> {
-    let file = std::path::absolute(file).ok()?;
+    let mut file = std::path::absolute(file).ok()?;
+    // Links stay, because one that leads to each new release still stands for one file.
+    if let Some(up) = file.ancestors().find(|folder| folder.ends_with("..")) {
+        file = up.canonicalize().ok()?.join(file.strip_prefix(up).ok()?);
+    }
     let is_stream = file.starts_with("/proc") || file.starts_with("/dev") && !file.starts_with("/dev/shm");
     file.to_str().filter(|_| !is_stream).map(str::to_owned)
 }
@@ -167,9 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_not_recorded() {
+    fn streams_are_not_recorded_and_a_file_has_one_name() {
         for (path, is_recorded) in [("/dev/stdin", false), ("/dev/fd/63", false), ("/dev/shm/a", true), ("a", true)] {
             assert_eq!(key(Path::new(path)).is_some(), is_recorded, "{path}");
         }
+        assert_eq!(key(Path::new("/usr/../etc/a")), key(Path::new("/etc/a")));
     }
 }

@@ -13,7 +13,7 @@ mod observe;
 mod undo;
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use admin::cluster::{ClusterAccess, SHARED};
@@ -37,6 +37,7 @@ use undo::Before;
 /// The directories in which packages install image archives.
 const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
 pub const MASTER_IS_READY: &str = "This master is ready.";
+const LOCK: &str = "/run/xebec-install.lock";
 
 pub struct Options {
     pub role: Role,
@@ -64,6 +65,7 @@ pub struct Options {
 pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
     let (role, service) = (&args.role, args.role.service);
     ensure!(machine::is_root(), "installing needs root: use sudo");
+    let _lock = lock(Path::new(LOCK))?;
     let former = FormerRole::find(&args).await?;
     refuse_what_cannot_be(&args)?;
     Token::from_flag(role.token.as_deref()).context("--token")?;
@@ -98,6 +100,14 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     let state = undone.unwrap_or_else(|second| format!("Undoing this has failed too: {}", describe(&second)));
     let fix = advice(&error).map_or_else(String::new, |advice| format!("\nfix: {advice}"));
     bail!("{}\n{state}{fix}", describe(&error))
+}
+
+/// Returns the file that keeps a second installation from starting, since each would write the settings without those of the other.
+fn lock(path: &Path) -> Result<fs::File> {
+    let file = fs::File::options().create(true).append(true).mode(0o600).open(path);
+    let file = file.with_context(|| format!("cannot open {}", path.display()))?;
+    file.try_lock().context("nothing was installed: another `xebec install` is running, so wait until it has ended")?;
+    Ok(file)
 }
 
 /// Writes the service's files, stops the service of a `former` role, and enables the new one. Returns whether the service's definition

@@ -14,6 +14,7 @@ pub mod process;
 pub mod service;
 
 use std::net::IpAddr;
+use std::os::unix::process::CommandExt;
 
 use anyhow::{Context, Result, ensure};
 
@@ -45,10 +46,11 @@ pub fn addresses_of(name: &str) -> impl Iterator<Item = IpAddr> {
     detect::addresses().filter(move |(interface, _)| interface == name).map(|(_, address)| address)
 }
 
-/// Runs one of the machine's programs, and returns its output.
+/// Runs one of the machine's programs, and returns its output. A signal to this command's process group does not reach the program, which
+/// may be a step of undoing what the first signal has interrupted.
 pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
     let path = node::find_program(program).with_context(|| format!("{program} is not installed"))?;
-    let ran = std::process::Command::new(path).args(arguments).output()?;
+    let ran = std::process::Command::new(path).args(arguments).process_group(0).output()?;
     let said = String::from_utf8_lossy(&ran.stderr);
     ensure!(ran.status.success(), "{program} {}: {}", arguments.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
@@ -57,4 +59,14 @@ pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
 /// Returns whether this process is root, which running containers requires.
 pub fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn program_leads_a_process_group_of_its_own() {
+        let stat = super::output("cat", &["/proc/self/stat"]).unwrap();
+        let fields = Vec::from_iter(stat.split(' '));
+        assert_eq!(fields[0], fields[4], "{stat}");
+    }
 }

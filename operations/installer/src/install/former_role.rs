@@ -12,11 +12,16 @@ use super::undo::Before;
 use super::{Options, start};
 use crate::{Role, check, membership};
 
+/// The file in the data directory that holds [`FormerRole::files_of_server`] while a node becomes a master. The command may be killed
+/// meanwhile, and the next one must not take what it has left for older data.
+const RECORD: &str = "files-before-master.json";
+
 /// The installed service of another role than the one that is being installed.
 pub struct FormerRole {
     service: Service,
     /// What `DATA_DIR/server` held before this installation.
     files_of_server: Vec<PathBuf>,
+    record: PathBuf,
 }
 
 impl FormerRole {
@@ -26,7 +31,11 @@ impl FormerRole {
         let Some(former) = Service::configured().find(|other| *other != role.service) else {
             return Ok(None);
         };
-        let found = Some(Self { service: former, files_of_server: files_of_server(role) });
+        let record = role.data_dir.join(RECORD);
+        let recorded = fs::read(&record).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let recorded = recorded.filter(|_| role.service.config_file().exists());
+        let found =
+            Some(Self { service: former, files_of_server: recorded.unwrap_or_else(|| files_of_server(role)), record });
         if !former.has_joined() {
             return Ok(found);
         }
@@ -54,6 +63,9 @@ impl FormerRole {
 
     /// Stops and disables the former service, which leaves its containers running. A node passes its environment on to the master.
     pub fn stop(&self, successor: Service) -> Result<()> {
+        if self.service.has_joined() {
+            atomic_file::write_private(&self.record, serde_json::to_vec(&self.files_of_server)?)?;
+        }
         if self.service.has_joined()
             && !successor.environment_file().exists()
             && let Ok(variables) = fs::read(self.service.environment_file())
@@ -65,6 +77,7 @@ impl FormerRole {
 
     /// Removes the former service's files, and keeps its configuration as the previous one.
     pub fn forget(&self) -> Result<()> {
+        atomic_file::remove(&self.record)?;
         atomic_file::remove(&self.service.environment_file())?;
         atomic_file::remove(&self.service.data_dir_record())?;
         atomic_file::remove(&self.service.sources_file())?;
@@ -92,6 +105,7 @@ impl FormerRole {
         before.restore_files()?;
         role.service.set_token(None)?;
         atomic_file::remove(&role.service.config_file())?;
+        atomic_file::remove(&self.record)?;
         super::install_unit(self.service, program, role)?;
         self.service.init().enable()?;
         start(self.service).await?;

@@ -155,7 +155,7 @@ impl Before {
         if self.was_failing && !is_worse && !is_armed {
             return Ok("The new settings stay, because this machine did not work with the previous ones either.");
         }
-        // A second Ctrl-C ends the program that waits for the stop, and must not leave the service down.
+        // A stop that fails must not leave the service down.
         let _ = init.stop();
         // It may have joined at the last moment.
         if !can_return() {
