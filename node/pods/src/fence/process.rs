@@ -163,7 +163,8 @@ fn record(pod: &Fenced, list: &Path) -> io::Result<()> {
         .append(true)
         .open(list)
         .map(|mut file| file.write_all(format!("{}\n", pod.uid).as_bytes()));
-    writeln!(io::stderr(), "{NAME}: killing the pod {}, because its node has not reached a master in time", pod.name)
+    let cause = "because its node has not reached a master in time; the machine resets unless the pod ends";
+    writeln!(io::stderr(), "{NAME}: killing the pod {}, {cause}", pod.name)
 }
 
 /// Keeps all of this process's code, and the memory that it uses, from being paged out.

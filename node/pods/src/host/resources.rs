@@ -29,6 +29,8 @@ impl Resources for HostResources {
     }
 
     async fn remove_cgroup(&self, uid: &str) {
+        // As in the kubelet, no process outlives its pod, whether or not the runtime knows it.
+        self.cgroups.kill_pod(uid);
         self.cgroups.remove_pod(uid).await;
         self.cgroups.update_qos_cgroups();
     }
