@@ -53,7 +53,7 @@ pub use kernel::iptables::iptables_drops_input;
 pub use kernel::modules::missing_modules;
 pub use kernel::netns::{DIRECTORY as NETNS_DIR, prepare as prepare_netns_dir};
 pub use local_node::LocalNode;
-pub use pod_network::{CNI_RESULTS, PROBE_LEASE_HOLDER, cni_conf_dir};
+pub use pod_network::{CNI_RESULTS, PROBE_LEASE_HOLDER, cni_conf_dir, passed_denials};
 pub use policy::{Denied, NotEnforced, PolicyGate};
 pub use preflight::{Preflight, PreflightProblem};
 pub use proxy::{HostPort, ProxyMode};

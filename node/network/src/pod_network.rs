@@ -33,6 +33,7 @@ pub(crate) use crate::config::BRIDGE;
 pub(crate) use cleanup::remove;
 pub(crate) use firewall::add_iptables_hint;
 use ipnet::IpNet;
+pub use placement::passed_denials;
 pub use probe_leases::HOLDER as PROBE_LEASE_HOLDER;
 pub(crate) use probes::Probes;
 #[cfg(any(test, feature = "testbed"))]

@@ -2,6 +2,8 @@
 //!
 //! Xebec's rules only accept. They must come after every rule that denies something specific, and before the one that drops the rest.
 
+use std::collections::BTreeSet;
+
 use ipnet::IpNet;
 
 use crate::kernel::iptables::{Saved, target, unconditional_target, words};
@@ -62,6 +64,23 @@ impl<'a> Rules<'a> {
         } else {
             Place::Nowhere { because_of: inner }
         }
+    }
+
+    /// Returns the rules that may deny between the jump that `hook` has and the place where it belongs.
+    fn passed(&self, hook: &'a str) -> Vec<String> {
+        let (place, mut passed) = (self.place(hook), Vec::new());
+        let mut next = self.of(hook).iter().position(|rule| is_own(rule)).map(|start| (hook, start));
+        while let Some((chain, start)) = next {
+            let drop = self.saved.catch_all(chain);
+            let (end, inner) = match place {
+                Place::In { chain: last, before } if last == chain => (before.or(drop), None),
+                _ => (drop, drop.and_then(|index| self.chain_at(chain, index))),
+            };
+            let between = self.of(chain).iter().take(end.unwrap_or(usize::MAX)).skip(start);
+            passed.extend(between.filter(|rule| self.may_deny(rule)).map(|rule| format!("-A {chain} {rule}")));
+            next = inner.map(|inner| (inner, 0));
+        }
+        passed
     }
 
     /// Returns the chain to which the rule with this index jumps, if it is no verdict.
@@ -127,6 +146,19 @@ impl<'a> Rules<'a> {
     }
 }
 
+/// Returns the rules in an output of `iptables-save -t filter` that may deny, and that pods pass only as long as Xebec's jumps stand where
+/// they are.
+pub fn passed_denials(text: &str) -> Vec<String> {
+    let saved = Saved::parse(text);
+    let first = saved.rules(TABLE, "XEBEC-FORWARD").first();
+    let Some(pods) = first.and_then(|rule| conditions(rule).get(1)?.parse().ok()) else {
+        return Vec::new();
+    };
+    let rules = Rules { saved: &saved, pods };
+    let passed = BTreeSet::from_iter(["FORWARD", "INPUT"].into_iter().flat_map(|hook| rules.passed(hook)));
+    passed.into_iter().collect()
+}
+
 /// Returns the conditions of the rules with which an owner accepts the pods in the kernel's chain `hook`.
 pub(super) fn rules_for_pods(hook: &str, pods: IpNet) -> Vec<String> {
     let ends = if hook == "FORWARD" { &["-s", "-d"][..] } else { &["-s"] };
@@ -173,6 +205,27 @@ fn without_state<'c, 'w>(conditions: &'c [&'w str]) -> &'c [&'w str] {
 mod tests {
     use super::*;
 
+    fn table(rules: &str) -> String {
+        let lines = rules.split("; ").map(|rule| format!("-A {rule}\n"));
+        format!("*filter\n:X - [0:0]\n:Y - [0:0]\n{}", String::from_iter(lines))
+    }
+
+    #[test]
+    fn upgrade_lists_exactly_the_denials_behind_which_the_jump_moves() {
+        for (rules, expected) in [
+            ("X -j Y; X -j DROP; Y -s 192.0.2.0/24 -j RETURN; Y -j DROP", "-A X -j Y"),
+            ("X -i eth1 -j Y; Y -j ACCEPT; X -p tcp -j REJECT; X -j REJECT", ""),
+            (
+                "X -i eth1 -j DROP; X -j Y; Y -o eth2 -j DROP; Y -j LOG; Y -j DROP",
+                "-A X -i eth1 -j DROP-A Y -o eth2 -j DROP",
+            ),
+            ("X -s 10.0.0.0/8 -j DROP; X -j DROP", "-A X -s 10.0.0.0/8 -j DROP"),
+        ] {
+            let own = "XEBEC-FORWARD -s 10.42.0.0/16 -j ACCEPT; FORWARD -i eth3 -j DROP; FORWARD -j XEBEC-FORWARD";
+            assert_eq!(passed_denials(&table(&format!("{own}; FORWARD -j X; {rules}"))).concat(), expected, "{rules}");
+        }
+    }
+
     #[test]
     fn jump_stands_after_every_specific_denial_and_before_the_final_drop() {
         const SMTP: &str = "X -p tcp -m tcp --dport 25 -j DROP; X -j DROP";
@@ -215,8 +268,7 @@ mod tests {
             ("FORWARD -j X; X -j Y; X -j DROP; Y -s 10.0.0.0/8 -j DROP".into(), "nowhere X"),
             (format!("FORWARD -i eth1 -j X; {ACCEPT}; FORWARD -j X; {SMTP}"), "FORWARD last"),
         ] {
-            let lines = rules.split("; ").map(|rule| format!("-A {rule}\n"));
-            let text = format!("*filter\n:X - [0:0]\n:Y - [0:0]\n{}", String::from_iter(lines));
+            let text = table(&rules);
             let saved = Saved::parse(&text);
             let found = match (Rules { saved: &saved, pods: "10.42.0.0/16".parse().unwrap() }).place("FORWARD") {
                 Place::In { chain, before: Some(index) } => format!("{chain} {index}"),

@@ -107,16 +107,17 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
     let [family, table, name, hook] =
         ["family", "table", "name", "hook"].map(|key| chain[key].as_str().unwrap_or_default());
     let rules: Vec<_> = rules.iter().filter(|rule| rule["family"] == family && rule["table"] == table).collect();
-    let last = rules.iter().rfind(|rule| rule["chain"] == name);
-    let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
+    let own = Vec::from_iter(rules.iter().filter(|rule| rule["chain"] == name));
+    let ending = &own[own.iter().rposition(|rule| is_specific(rule, &rules)).map_or(0, |at| at + 1)..];
+    let drops = chain["policy"] == "drop" || ending.iter().any(|rule| drops_all(rule));
     if !drops {
         return None;
     }
     let text: String = rules.iter().map(|rule| rule["expr"].to_string()).collect();
     let names = |word: &str| text.split(|c: char| !c.is_alphanumeric()).any(|found| found == word);
     let chain_name = format!("{family} {table} {name}");
-    // The pods' rules come after the owner's denials.
-    let insert = |condition: String| match last.filter(|rule| drops_all(rule)) {
+    // The pods' rules come after the owner's denials, and before the rules that handle all the rest.
+    let insert = |condition: String| match ending.first() {
         Some(end) => format!("nft insert rule {chain_name} handle {} {condition} accept", end["handle"]),
         None => format!("nft add rule {chain_name} {condition} accept"),
     };
@@ -147,13 +148,24 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
     }
     let packets = if hook == "forward" { "forwarded" } else { "incoming" };
     (!fixes.is_empty()).then(|| PreflightFailure {
-        is_fatal: last.is_none(),
+        is_fatal: own.is_empty(),
         what: format!(
             "the chain `{chain_name}` drops {packets} packets; fix it, and save the firewall's rules for the next boot"
         ),
         fix: fixes.join(" && "),
         kind: None,
     })
+}
+
+/// Returns whether a rule is about certain hosts, ports or interfaces, itself or in a chain of `table` that it leads to. The recursion
+/// ends because the kernel allows no cycles.
+fn is_specific(rule: &Value, table: &[&&Value]) -> bool {
+    const WORDS: [&str; 12] =
+        ["saddr", "daddr", "sport", "dport", "iif", "iifname", "oif", "oifname", "mark", "invalid", "accept", "xt"];
+    let parts = rule["expr"].as_array().into_iter().flatten();
+    let mut chains = parts.filter_map(|part| part.get("jump").or(part.get("goto"))).map(|jump| &jump["target"]);
+    rule["expr"].to_string().split('"').any(|word| WORDS.contains(&word))
+        || chains.any(|chain| table.iter().any(|inner| inner["chain"] == *chain && is_specific(inner, table)))
 }
 
 fn drops_all(rule: &Value) -> bool {
@@ -169,8 +181,8 @@ mod tests {
     #[test]
     fn firewall_check_suggests_a_command_for_the_kind_of_firewall_that_it_detects() {
         let (reject, ufw) = (json!({"reject": {}}), json!({"jump": {"target": "ufw-before-input"}}));
-        let open = json!({"match": {"right": 6443}});
-        let bridge = json!({"match": {"right": BRIDGE}});
+        let open = json!({"match": {"left": {"payload": {"field": "dport"}}, "right": 6443}});
+        let bridge = json!({"match": {"left": {"meta": {"key": "iifname"}}, "right": BRIDGE}});
         #[rustfmt::skip]
         let cases = [
             ("ip filter FORWARD forward drop", &ufw, ""),
@@ -201,5 +213,22 @@ mod tests {
             let lack = check_chain(&chain, &[&rule], needs);
             assert_eq!(lack.map(|lack| lack.fix).unwrap_or_default(), expect, "{text}");
         }
+    }
+
+    #[test]
+    fn rule_for_pods_is_advised_behind_the_denials_and_before_everything_that_ends_the_chain() {
+        let rule = |chain: &str, handle: u8, expr: Value| json!({"family": "inet", "table": "own", "chain": chain, "handle": handle, "expr": expr});
+        let left = |left: Value| json!({"match": {"left": left}});
+        let rules = [
+            rule("in", 1, json!([left(json!({"payload": {"field": "saddr"}})), {"drop": null}])),
+            rule("in", 2, json!([left(json!({"meta": {"key": "pkttype"}})), {"limit": {}}, {"reject": {}}])),
+            rule("in", 3, json!([{"jump": {"target": "logged"}}])),
+            rule("in", 4, json!([{"counter": {}}])),
+            rule("logged", 5, json!([{"log": null}, {"drop": null}])),
+        ];
+        let chain = json!({"family": "inet", "table": "own", "name": "in", "hook": "input", "policy": "drop"});
+        let nodes = Source { is_ipv6: false, range: None, placeholder: "" };
+        let lack = check_chain(&chain, &rules.each_ref(), Needs { ports: &[], has_bridge: true, nodes, pods: nodes });
+        assert_eq!(lack.unwrap().fix, "nft insert rule inet own in handle 2 iifname xebec0 accept");
     }
 }

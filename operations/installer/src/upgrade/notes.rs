@@ -35,6 +35,8 @@ enum Affects {
     Found(fn(&Client) -> BoxFuture<'_, Result<Vec<String>>>),
     /// The lines that this step of `steps.sh` prints on a machine.
     Machines(&'static str),
+    /// What the function finds in the output of this step.
+    Output(&'static str, fn(&str) -> Vec<String>),
 }
 
 static NOTES: &[Note] = &[
@@ -188,7 +190,9 @@ static NOTES: &[Note] = &[
         since: V0_7,
         stops: true,
         text: "these denials now hold for pods too, so make sure that they match no traffic that pods need",
-        affects: Affects::Machines("passed-denials"),
+        affects: Affects::Output("filter-tables", |tables| {
+            tables.split_inclusive("\nCOMMIT").flat_map(node_network::passed_denials).collect()
+        }),
     },
 ];
 
@@ -223,7 +227,7 @@ pub async fn of_objects(client: &Client, from: &Version, to: &Version) -> Result
                 }
             }
             Affects::Found(find) => subjects = find(client).await.context(FAILED)?,
-            Affects::Machines(_) => {}
+            Affects::Machines(_) | Affects::Output(..) => {}
         }
         findings.extend(subjects.into_iter().map(|subject| note.finding(subject)));
     }
@@ -233,10 +237,12 @@ pub async fn of_objects(client: &Client, from: &Version, to: &Version) -> Result
 pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for note in between(from, to) {
-        if let Affects::Machines(step) = note.affects {
-            let lines = remote.lines(&[step]).await?.into_iter();
-            findings.extend(lines.map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
-        }
+        let lines = match note.affects {
+            Affects::Machines(step) => remote.lines(&[step]).await?,
+            Affects::Output(step, find) => find(&remote.lines(&[step]).await?.join("\n")),
+            Affects::Objects(..) | Affects::Found(_) => continue,
+        };
+        findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
     }
     Ok(findings)
 }

@@ -128,21 +128,9 @@ forwarding-rules)
     { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
         sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT|^-A (PREROUTING|OUTPUT) .*-j (DNAT|REDIRECT)/p'
     ;;
-passed-denials)
+filter-tables)
     echo list:
-    # The rules with a condition that may deny, in the chain directly behind Xebec's jump and in those to which it leads.
-    for save in iptables-save ip6tables-save; do
-        "$save" -t filter 2>/dev/null | awk '
-            function list(name,    n) {
-                if (!listed[name]++) for (n = 1; n <= NR; n++) if (chain[n] == name) { if (n in denial) print denial[n]; list(to[n]) }
-            }
-            $1 != "-A" { next }
-            behind == $2 && $(NF - 1) == "-j" { passed[$NF] = 1 }
-            { behind = /xebec-pods/ ? $2 : ""; chain[NR] = $2; to[NR] = $NF }
-            { rule = $0; sub(/ -m comment --comment ("[^"]*"|[^ ]*)/, "", rule); split(rule, words) }
-            words[3] !~ /^-[jg]$/ && / -[jg] / && !/ -j (ACCEPT|RETURN|N?F?LOG( |$))/ { denial[NR] = $0 }
-            END { for (name in passed) list(name) }'
-    done
+    for save in iptables-save ip6tables-save; do "$save" -t filter 2>/dev/null || true; done
     ;;
 node-archive)
     echo list:
