@@ -111,6 +111,12 @@ pub struct SaveArgs {
     /// The member to save from: exactly one [default: the master on this machine, or http://127.0.0.1:2379].
     #[arg(long, value_name = "URL", requires = "file")]
     pub endpoints: Option<String>,
+    /// User of `xebec store` or etcd to log in as, who needs the role root.
+    #[arg(long, value_name = "NAME[:PASSWORD]", requires = "endpoints")]
+    pub user: Option<String>,
+    /// Password of --user. Prefer the environment variable to the flag.
+    #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    pub password: Option<String>,
     #[command(flatten)]
     pub tls: ClientTlsArgs,
     #[command(flatten, next_help_heading = "S3")]
@@ -174,6 +180,9 @@ pub struct RestoreArgs {
     /// Data directory to create; must be absent or empty [default: NAME.etcd].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Accepted for etcdutl's sake, and ignored: the Raft log is in the data directory.
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<String>,
     /// Members of the new cluster and their peer URLs: NAME=URL,NAME=URL.
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     pub initial_cluster: String,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
+use xebec_proto::etcdserverpb::AuthenticateRequest;
 
 use crate::cli::snapshot::ClientTlsArgs;
 use crate::pem_file;
@@ -21,6 +22,13 @@ pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
     }
     let connected = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await;
     connected.with_context(|| format!("cannot connect to {url}"))
+}
+
+/// Returns the login for `--user` and `--password`. As in etcdctl, a colon separates the password only if that is not given by itself.
+pub fn login(user: &str, password: Option<&str>) -> Result<AuthenticateRequest> {
+    let both = password.filter(|password| !password.is_empty()).map(|password| (user, password));
+    let (name, password) = both.or(user.split_once(':')).context("--user needs a password: set ETCDCTL_PASSWORD")?;
+    Ok(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() })
 }
 
 fn tls(args: &ClientTlsArgs) -> Result<ClientTlsConfig> {

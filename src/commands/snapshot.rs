@@ -14,6 +14,7 @@ use machine::service::Service;
 use masters::{backups, copy};
 use raft_store::{RestoreOptions, SnapshotStatus};
 use xebec_proto::etcdserverpb as pb;
+use xebec_proto::etcdserverpb::auth_client::AuthClient;
 use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::etcd_client;
@@ -62,7 +63,8 @@ async fn save(given: SaveArgs, name_file: fn(&Path)) -> Result<()> {
     let args = of_master::fill_in(given.clone()).await?;
     let file = args.file.as_deref().context("specify the FILE to save to")?;
     let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
-    let status = download(url, &args.tls, file).await?;
+    let login = args.user.as_deref().map(|user| etcd_client::login(user, args.password.as_deref())).transpose()?;
+    let status = download(url, &args.tls, login, file).await?;
     eprintln!("Snapshot saved at {}: revision {}, {}", file.display(), status.revision, human(status.total_size));
     if given.file.is_none() {
         name_file(file);
@@ -81,9 +83,19 @@ async fn save(given: SaveArgs, name_file: fn(&Path)) -> Result<()> {
     Ok(())
 }
 
-async fn download(url: &str, tls: &ClientTlsArgs, file: &Path) -> Result<SnapshotStatus> {
-    let mut client = MaintenanceClient::new(etcd_client::connect(url, tls).await?);
-    let response = client.snapshot(pb::SnapshotRequest {}).await;
+async fn download(
+    url: &str,
+    tls: &ClientTlsArgs,
+    login: Option<pb::AuthenticateRequest>,
+    file: &Path,
+) -> Result<SnapshotStatus> {
+    let channel = etcd_client::connect(url, tls).await?;
+    let mut request = tonic::Request::new(pb::SnapshotRequest {});
+    if let Some(login) = login {
+        let response = AuthClient::new(channel.clone()).authenticate(login).await.context("--user")?;
+        request.metadata_mut().insert("token", response.into_inner().token.parse()?);
+    }
+    let response = MaintenanceClient::new(channel).snapshot(request).await;
     let stream = response.context("the snapshot request failed")?.into_inner();
     backups::save(file, stream.map_ok(|part| part.blob).err_into()).await
 }
@@ -141,6 +153,9 @@ fn human(bytes: u64) -> String {
 async fn restore(args: RestoreArgs) -> Result<()> {
     let options = restore_options(args.clone())?;
     let data_dir = options.data_dir.clone();
+    if args.wal_dir.as_ref().is_some_and(|path| !path.is_empty()) {
+        eprintln!("warning: --wal-dir has no effect: the Raft log is in {}", data_dir.display());
+    }
     if let Some(target) = args.moment.to_time {
         let archive = LocalMaster::find(None)?.archive(args.moment.continuous_backup_dir, &args.s3)?;
         let download = data_dir.with_extension("downloaded.snapshot");

@@ -3,20 +3,23 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed`.
 
 mod cluster;
+mod listen;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use etcd_api::{Front, Options, ServeError, TlsFiles};
 use flag_sources::etcd::FlagNotices;
 use machine::process::{StopSignals, notify_ready, notify_stopping};
+use raft_store::Tcp;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::StoreArgs;
 use crate::cli::state::duration;
 use crate::{logging, pem_file};
+use listen::Listener;
 
 /// The upper limit of `--max-request-bytes`. A larger write would not fit into one message between members, so a leader could log an entry
 /// that no follower accepts.
@@ -30,7 +33,10 @@ pub async fn run(args: StoreArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     let auto_compaction = args.state.auto_compaction()?;
     let corrupt_check = args.state.corrupt_check()?;
-    let (config, options) = configure(&args)?;
+    let (mut config, options) = configure(&args)?;
+    let dual_stack =
+        listen::dual_stack(&[&args.listen_client_urls[..], &args.listen_metrics_urls[..]].concat(), &config);
+    config.peer_network = Some(Arc::new(Tcp::new(config.peer_tls.clone()).with_dual_stack(dual_stack.clone())));
     check_peer_files(&config)?;
     prepare_data_dir(&args, &config).await?;
     let mut store_options = raft_store::Options::default();
@@ -54,7 +60,7 @@ pub async fn run(args: StoreArgs) -> Result<()> {
     }
     let shutdown = CancellationToken::new();
     let front = Front::new(store.clone(), options, shutdown.clone());
-    let mut servers = match serve(&front, listeners, tls).await {
+    let mut servers = match serve(&front, listeners, &dual_stack, tls).await {
         Ok(servers) => servers,
         Err(error) => {
             // Its threads must not outlive the process.
@@ -72,7 +78,8 @@ pub async fn run(args: StoreArgs) -> Result<()> {
     let why = tokio::select! {
         () = signals.received() => None,
         () = ready => None,
-        why = store.ended() => Some(why),
+        // As etcd: a removed member has not failed, so its service is not restarted.
+        why = store.ended() => (!store.is_removed()).then_some(why),
         Some(ended) = servers.join_next() => {
             ended?.context("failed to serve clients")?;
             None
@@ -85,10 +92,7 @@ pub async fn run(args: StoreArgs) -> Result<()> {
         store.shutdown().await;
     };
     tokio::select! {
-        () = stop => match why {
-            Some(why) => bail!(why),
-            None => Ok(()),
-        },
+        () = stop => why.map_or(Ok(()), |why| Err(anyhow!(why))),
         () = signals.received() => bail!("stopped at once by a second signal"),
     }
 }
@@ -180,6 +184,7 @@ fn listeners(args: &StoreArgs) -> Result<Vec<(Listener, bool)>> {
 async fn serve(
     front: &Front,
     listeners: Vec<(Listener, bool)>,
+    dual_stack: &[SocketAddr],
     tls: Option<Arc<rustls::ServerConfig>>,
 ) -> Result<JoinSet<Result<(), ServeError>>> {
     let mut servers = JoinSet::new();
@@ -190,7 +195,11 @@ async fn serve(
             None
         };
         let (address, front) = (listener.address, front.clone());
-        let bound = tokio::net::TcpListener::bind(address).await;
+        let bound = if dual_stack.contains(&address) {
+            net_util::listen::dual_stack(address).await
+        } else {
+            tokio::net::TcpListener::bind(address).await
+        };
         let bound = bound.with_context(|| format!("cannot listen on {address}"))?;
         tracing::info!(%address, tls = listener.tls, metrics_only, "serving etcd's v3 API");
         servers.spawn(async move {
@@ -198,29 +207,6 @@ async fn serve(
         });
     }
     Ok(servers)
-}
-
-/// A URL on which `xebec store` listens, parsed into a socket address and whether it uses TLS.
-struct Listener {
-    address: SocketAddr,
-    tls: bool,
-}
-
-impl Listener {
-    fn parse(url: &str) -> Result<Self> {
-        let (scheme, rest) = url.split_once("://").with_context(|| wrong(url))?;
-        let tls = match scheme {
-            "http" => false,
-            "https" => true,
-            _ => bail!(wrong(url)),
-        };
-        let address = rest.trim_end_matches('/').replace("localhost", "127.0.0.1");
-        Ok(Self { address: address.parse().with_context(|| wrong(url))?, tls })
-    }
-}
-
-fn wrong(url: &str) -> String {
-    format!("{url} is not of the form http://IP:PORT or https://IP:PORT")
 }
 
 fn tls(args: &StoreArgs) -> Result<Option<Arc<rustls::ServerConfig>>> {
@@ -256,22 +242,4 @@ fn check_peer_files(config: &raft_store::Config) -> Result<()> {
         pem_file::authorities(("peer-trusted-ca-file", file))?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Listener;
-
-    #[test]
-    fn client_urls_are_accepted_only_with_an_http_or_https_scheme() {
-        let check = |url: &str, expect: Option<(&str, bool)>| {
-            let found = Listener::parse(url).ok().map(|l| (l.address.to_string(), l.tls));
-            assert_eq!(found, expect.map(|(address, tls)| (address.to_owned(), tls)), "{url}");
-        };
-        check("http://127.0.0.1:2379", Some(("127.0.0.1:2379", false)));
-        check("https://0.0.0.0:2379/", Some(("0.0.0.0:2379", true)));
-        check("http://localhost:2379", Some(("127.0.0.1:2379", false)));
-        check("unix://socket", None);
-        check("127.0.0.1:2379", None);
-    }
 }

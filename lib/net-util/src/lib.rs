@@ -1,9 +1,10 @@
-//! net-util: accepting connections, connecting to a name with several addresses, coalescing of a connection's small writes, and
-//! relaying between two connections.
+//! net-util: listening, accepting connections, connecting to a name with several addresses, coalescing of a connection's small writes,
+//! and relaying between two connections.
 
 pub mod accept;
 pub mod connect;
 pub mod cork;
+pub mod listen;
 pub mod relay;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -3,7 +3,7 @@
 //! This module must not know the content of requests or who sends them.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,20 +11,21 @@ use axum::Router;
 use health::Backoff;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use net_util::listen;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+
+pub use net_util::listen::all_addresses;
 
 /// The maximum number of concurrent connections per port; further connections wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 2048;
 /// The maximum number of connections from one address; further connections are closed. A master sends the requests of all its users from
 /// one address.
 const MAX_CONNECTIONS_FROM_ONE: usize = 1024;
-/// The listen backlog: the number of connections that may wait in the kernel to be accepted.
-const BACKLOG: u32 = 1024;
 /// The maximum size of a request's head, in bytes. A URL may be up to 64 KiB long, and contains the command of an exec.
 const MAX_HEAD_BYTES: usize = 128 << 10;
 /// How long a peer may take to send a request's headers.
@@ -42,29 +43,9 @@ pub struct ListenError {
     source: std::io::Error,
 }
 
-/// Returns the wildcard address of both IP families with `port`, for [`bind`]. It is IPv4 only if the kernel has no IPv6.
-pub fn all_addresses(port: u16) -> SocketAddr {
-    match TcpSocket::new_v6() {
-        Ok(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
-        Err(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
-    }
-}
-
-/// Opens a TCP listener. On `::` it also accepts IPv4, regardless of `net.ipv6.bindv6only`.
-async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    if address.ip() != Ipv6Addr::UNSPECIFIED {
-        return TcpListener::bind(address).await;
-    }
-    let socket = TcpSocket::new_v6()?;
-    nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv6V6Only, &false)?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
-/// Binds a TCP listener.
+/// Binds a TCP listener. On `::` it also accepts IPv4.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
-    let bound = listen(address).await;
+    let bound = listen::tcp(address).await;
     bound.map_err(|source| ListenError { address, source })
 }
 
@@ -72,7 +53,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
 pub async fn bind_with_retry(address: SocketAddr, what: &str) -> TcpListener {
     let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
     loop {
-        match listen(address).await {
+        match listen::tcp(address).await {
             Ok(listener) => return listener,
             Err(error) if backoff.is_reset() => {
                 tracing::warn!(%address, %error, "failed to listen for {what}; retrying");

@@ -1,4 +1,4 @@
-//! Tests that no call succeeds without credentials, or with permissions that were revoked while it was in flight.
+//! Tests that no guarded call succeeds without credentials, or with permissions that were revoked while it was in flight.
 
 use axum::body::Body;
 use http::HeaderValue;
@@ -53,7 +53,7 @@ async fn etcd_api_methods_require_an_authenticated_user_when_authentication_is_e
         // As much as passes validation: a first field that is a key, or a message with one.
         let message: &[u8] = match method.name {
             _ if method.service == "grpc.health.v1.Health" => continue,
-            "Authenticate" => continue,
+            "Authenticate" | "Status" | "MemberList" => continue,
             "Range" | "RangeStream" | "Put" | "DeleteRange" | "Watch" | "Proclaim" | "Resign" => b"\n\x03\n\x01k",
             _ => b"",
         };

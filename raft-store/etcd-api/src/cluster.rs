@@ -97,7 +97,7 @@ impl Cluster for Front {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        self.require_user().await?;
+        // As in etcd 3.5, it needs no user: its clients list the members before they log in.
         let all = self.store.members(request.into_inner().linearizable);
         Ok(Response::new(pb::MemberListResponse {
             members: members(all.await.map_err(status)?),

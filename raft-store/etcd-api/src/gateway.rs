@@ -4,6 +4,8 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed/serve.go`.
 
+mod decode;
+
 use std::future::Future;
 
 use axum::Router;
@@ -16,7 +18,6 @@ use futures::{Stream, StreamExt};
 use http::{HeaderMap, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tonic::{Code, Request, Status};
 use xebec_proto::etcdserverpb::auth_server::Auth;
 use xebec_proto::etcdserverpb::cluster_server::Cluster;
@@ -29,6 +30,7 @@ use xebec_proto::v3lockpb::lock_server::Lock;
 use crate::auth::Credentials;
 use crate::front::{Front, no_leader, not_for_learners};
 use crate::health::{json, text};
+use decode::texts;
 
 /// Builds the gateway handler of a method with one request and one response.
 macro_rules! unary {
@@ -206,25 +208,15 @@ where
     post(handler).fallback(async || only_post())
 }
 
-/// Parses the JSON texts of a request body, one after another.
-fn texts<Q: DeserializeOwned>(body: &[u8]) -> impl Iterator<Item = serde_json::Result<Q>> {
-    let values = serde_json::Deserializer::from_slice(body).into_iter();
-    values.map(|value: serde_json::Result<Value>| {
-        let mut value = value?;
-        drop_nulls(&mut value);
-        serde_json::from_value(value)
-    })
-}
-
 /// Parses all JSON texts in a request body. An empty body has none.
-pub(crate) fn parse<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
+pub(crate) fn parse<Q: DeserializeOwned + 'static>(body: Received) -> Result<Vec<Q>, Status> {
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?;
     texts(&body).collect::<Result<_, _>>().map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Parses the JSON texts in the body of a streaming request. As in etcd's gateway, a malformed request ends the stream of requests, and
 /// causes an `Unknown` error only if it is the first.
-fn parse_stream<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
+fn parse_stream<Q: DeserializeOwned + 'static>(body: Received) -> Result<Vec<Q>, Status> {
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let mut requests = Vec::new();
     for request in texts(&body) {
@@ -235,18 +227,6 @@ fn parse_stream<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
         }
     }
     Ok(requests)
-}
-
-/// Removes the null fields from `value`, because a null field is equivalent to an absent one.
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
 }
 
 fn line<A: Serialize>(response: Result<A, Status>) -> String {

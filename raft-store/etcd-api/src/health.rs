@@ -8,8 +8,9 @@ use std::collections::HashSet;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, State};
+use axum::handler::Handler;
 use axum::middleware;
-use axum::routing::get;
+use axum::routing::{MethodRouter, get, options};
 use http::{HeaderValue, Response, StatusCode, Uri, header};
 use raft_store::{KeyRange, RangeRequest};
 
@@ -20,23 +21,31 @@ use crate::{gateway, metrics_page};
 /// Returns the HTTP routes of a listener.
 pub(crate) fn routes(front: &Front, offer: Endpoints) -> Router {
     let mut routes = Router::new()
-        .route("/health", get(health).fallback(only_get))
-        .route("/livez", get(probe).fallback(only_get))
-        .route("/livez/{check}", get(probe).fallback(only_get))
-        .route("/readyz", get(probe).fallback(only_get))
-        .route("/readyz/{check}", get(probe).fallback(only_get))
-        .route("/metrics", get(metrics).fallback(only_get));
+        .route("/", options(health).fallback(not_found))
+        .route("/health", read_only(health))
+        .route("/livez", read_only(probe))
+        .route("/livez/{check}", read_only(probe))
+        .route("/readyz", read_only(probe))
+        .route("/readyz/{check}", read_only(probe))
+        .route("/metrics", read_only(metrics));
     if offer == Endpoints::Everything {
         // JSON is larger than the message that it encodes.
         let limit = DefaultBodyLimit::max(front.max_message_bytes() * 2);
         let learners = middleware::from_fn_with_state(front.clone(), gateway::refuse_unserved);
         let gateway = gateway::routes().layer(limit).layer(learners);
-        routes = routes
-            .route("/version", get(version).fallback(only_get))
-            .nest("/v3", gateway.clone())
-            .nest("/v3beta", gateway);
+        routes = routes.route("/version", read_only(version)).nest("/v3", gateway.clone()).nest("/v3beta", gateway);
     }
-    routes.fallback(async || text(StatusCode::NOT_FOUND, "404 page not found\n")).with_state(front.clone())
+    routes.fallback(not_found).with_state(front.clone())
+}
+
+/// Routes GET, HEAD and OPTIONS to `handler`. HAProxy checks health with OPTIONS, by default at `/`. etcd answers that with 200 in any
+/// state, which would keep a member without a quorum in use.
+fn read_only<T: 'static>(handler: impl Handler<T, Front>) -> MethodRouter<Front> {
+    get(handler.clone()).options(handler).fallback(only_get)
+}
+
+async fn not_found() -> Response<Body> {
+    text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
@@ -159,7 +168,7 @@ async fn probe(State(front): State<Front>, uri: Uri) -> Response<Body> {
         Some(one) => all.iter().copied().filter(|name| *name == one).collect(),
     };
     if checks.is_empty() && excluded.is_empty() {
-        return text(StatusCode::NOT_FOUND, "404 page not found\n");
+        return not_found().await;
     }
     let (mut report, mut failed) = (String::new(), false);
     for name in checks {

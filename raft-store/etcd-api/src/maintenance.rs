@@ -63,7 +63,7 @@ impl Maintenance for Front {
     }
 
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        self.require_user().await?;
+        // As in etcd 3.5, it needs no user: a login needs a quorum, and the status must tell which member to recover from.
         let status = self.store.status();
         let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let mut errors = Vec::new();

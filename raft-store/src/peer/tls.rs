@@ -2,6 +2,7 @@
 //! without a restart.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,13 +36,20 @@ pub struct PeerTls {
 #[derive(Clone, Debug, Default)]
 pub struct Tcp {
     tls: PeerTls,
+    dual_stack: Vec<SocketAddr>,
 }
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Tcp {
     pub fn new(tls: PeerTls) -> Self {
-        Self { tls }
+        Self { tls, dual_stack: Vec::new() }
+    }
+
+    /// Makes the listeners at these wildcard addresses serve both IP families.
+    #[must_use]
+    pub fn with_dual_stack(self, wildcards: Vec<SocketAddr>) -> Self {
+        Self { dual_stack: wildcards, ..self }
     }
 }
 
@@ -151,7 +159,10 @@ impl PeerNetwork for Tcp {
             // What is wrong with the files is said at the start.
             self.tls.server()?;
         }
-        let listener = TcpListener::bind(address).await?;
+        let listener = match address.parse::<SocketAddr>() {
+            Ok(wildcard) if self.dual_stack.contains(&wildcard) => net_util::listen::dual_stack(wildcard).await?,
+            _ => TcpListener::bind(address).await?,
+        };
         let (done, accepted) = mpsc::channel(limits::PEER_HANDSHAKES);
         Ok(Box::new(Accepting { listener, tls: tls.then(|| self.tls.clone()), done, accepted }))
     }

@@ -17,7 +17,7 @@ use health::Backoff;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 
-use crate::peer::{Kind, PeerNetwork, introduce};
+use crate::peer::{Kind, PeerError, PeerNetwork, introduce};
 use crate::raft::{ClusterInfo, MemberInfo};
 use crate::{Bootstrap, Config, OpenError};
 
@@ -133,21 +133,30 @@ fn others(config: &Config, members: &InitialCluster) -> Vec<String> {
 
 /// Requests the cluster information from the members at `urls`, and returns the responses that arrive.
 pub async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<ClusterInfo> {
-    let asked: FuturesUnordered<_> = urls.iter().map(|url| ask(network, url)).collect();
-    let responses: Vec<Option<ClusterInfo>> = asked.collect().await;
-    let known = responses.into_iter().flatten();
-    known.filter(|response| !response.members.is_empty()).collect()
+    ask_each(network, urls).await.0
 }
 
-async fn ask(network: &Arc<dyn PeerNetwork>, url: &str) -> Option<ClusterInfo> {
-    let response = introduce(&**network, url, Kind::Members, ASK_TIMEOUT).await;
-    match response {
-        Ok(response) => serde_json::from_slice(&response).ok(),
-        Err(error) => {
-            tracing::debug!(%url, %error, "a peer did not respond");
-            None
+/// Like [`ask_all`], but also returns the URL and the error of each request that has failed.
+async fn ask_each<'a>(
+    network: &Arc<dyn PeerNetwork>,
+    urls: &'a [String],
+) -> (Vec<ClusterInfo>, Vec<(&'a String, PeerError)>) {
+    let mut asked = FuturesUnordered::new();
+    for url in urls {
+        asked.push(async move { (url, introduce(&**network, url, Kind::Members, ASK_TIMEOUT).await) });
+    }
+    let (mut responses, mut failures) = (Vec::<ClusterInfo>::new(), Vec::new());
+    while let Some((url, response)) = asked.next().await {
+        match response {
+            Ok(response) => responses.extend(serde_json::from_slice::<ClusterInfo>(&response).ok()),
+            Err(error) => {
+                tracing::debug!(%url, %error, "a peer did not respond");
+                failures.push((url, error));
+            }
         }
     }
+    responses.retain(|response| !response.members.is_empty());
+    (responses, failures)
 }
 
 fn check_unused(config: &Config, response: &ClusterInfo, id: u64) -> Result<(), OpenError> {
@@ -174,13 +183,13 @@ async fn joined(
     advertised.sort();
     let urls = others(config, members);
     let mut backoff = Backoff::new(Duration::from_millis(200), ASK_TIMEOUT);
-    let mut seen = Vec::new();
+    let (mut seen, mut failures) = (Vec::new(), Vec::new());
     for attempt in 0..ASK_ATTEMPTS {
         if attempt > 0 {
             // The cluster may be electing, or not all of its members may know of this one yet.
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        seen = ask_all(network, &urls).await;
+        (seen, failures) = ask_each(network, &urls).await;
         for introduction in &seen {
             let me = introduction.members.iter().find(|(_, info)| {
                 let mut known = info.peer_urls.clone();
@@ -192,6 +201,9 @@ async fn joined(
                 return Ok((introduction.cluster, *id));
             }
         }
+    }
+    for (url, error) in failures {
+        tracing::error!(%url, %error, "failed to ask a member for its cluster");
     }
     Err(if seen.is_empty() { OpenError::NoCluster { urls } } else { OpenError::NotAdded { urls: advertised } })
 }

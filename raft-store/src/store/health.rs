@@ -65,6 +65,11 @@ impl Store {
         self.inner.node.peers.excluded().borrow().is_some()
     }
 
+    /// Returns whether the member has stopped because it was removed from the cluster.
+    pub fn is_removed(&self) -> bool {
+        *self.inner.node.peers.excluded().borrow() == Some(crate::peer::Rejection::Removed)
+    }
+
     /// Whether the member has ended because its data is wrong. Opening it again repairs it.
     pub fn needs_repair(&self) -> bool {
         self.inner.node.prober.integrity.repairs.is_pending()

@@ -39,15 +39,15 @@ pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
         file: Some(args.file.map_or_else(|| new_file(&master), Ok)?),
         data_dir: None,
         endpoints: Some(endpoint),
-        s3: args.s3,
         tls: tls(&master),
+        ..args
     })
 }
 
 /// Saves a snapshot of the master in `data_dir`.
 pub async fn save_local(data_dir: &Path, file: &Path) -> Result<()> {
     let (master, endpoint) = find(Some(data_dir)).await?;
-    super::download(&endpoint, &tls(&master), file).await.map(drop)
+    super::download(&endpoint, &tls(&master), None, file).await.map(drop)
 }
 
 fn tls(master: &LocalMaster) -> ClientTlsArgs {

@@ -13,6 +13,7 @@ mod etcdctl_cluster;
 pub mod etcdctl_load;
 mod etcdctl_members;
 mod flags;
+mod listen;
 mod metrics;
 mod mixed_versions;
 mod users;

@@ -97,7 +97,7 @@ fn protobuf<M: Message + Default + PartialEq + std::fmt::Debug>(data: &[u8]) -> 
 /// Returns whether the input was accepted.
 fn json<M>(data: &[u8]) -> bool
 where
-    M: Message + Default + PartialEq + std::fmt::Debug + Serialize + DeserializeOwned,
+    M: Message + Default + PartialEq + std::fmt::Debug + Serialize + DeserializeOwned + 'static,
 {
     let body = bytes::Bytes::copy_from_slice(data);
     let Ok(messages) = parse::<M>(Ok(body)) else {

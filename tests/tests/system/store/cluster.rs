@@ -56,10 +56,8 @@ fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_chan
     let id = cluster.id(killed)?;
     cluster.etcdctl(&[fourth], &format!("member remove {id}"))?;
     let mut process = cluster.members[killed].process.take().context("it runs")?;
-    eventually("the removed member ends", WAIT_TIMEOUT, || {
-        ensure!(process.ended()?.is_some(), "it still runs");
-        Ok(())
-    })?;
+    let status = eventually("the removed member ends", WAIT_TIMEOUT, || process.ended()?.context("it still runs"))?;
+    ensure!(status.success(), "{status}");
     cluster.etcdctl(&[fourth], "put last word")?;
     cluster.check_hashes(&[left[0], left[1], fourth])
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Curl, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains, convert_data,
-    eventually, released_at, run,
+    Certificates, Curl, Etcdctl, Process, Program, RELEASES, StoreCluster, StoreProcess, binary, contains,
+    convert_data, eventually, released_at, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,6 +88,79 @@ fn etcd_users_are_replicated_and_survive_restarts_and_a_snapshot_restore() -> Re
     says(&ctl, "--user=client:c lease grant 2", "granted")?;
     says(&ctl, "--user=root:r lease list", "found 0 leases")?;
     restores(&ctl, cluster.directory())
+}
+
+#[test]
+fn snapshot_save_logs_in_and_restore_takes_the_flags_of_etcdutl() -> Result<()> {
+    let store = StoreProcess::start(Program::Xebec, &[CHEAP])?;
+    enable(&Etcdctl::all(&store)?[1])?;
+    let snapshot = |words: &str, password: &str| {
+        let mut command = Command::new(binary()?);
+        command.arg("snapshot").args(words.split(' ')).current_dir(store.directory());
+        run(command.env("ETCDCTL_PASSWORD", password), "")
+    };
+    let save = format!("save file --endpoints=127.0.0.1:{}", store.port());
+    for (user, password, expect) in [
+        ("root", "", "needs a password"),
+        ("root", "wrong", "authentication failed"),
+        ("client:c", "", "permission denied"),
+        ("root:r", "", "Snapshot saved"),
+        ("root", "r", "Snapshot saved"),
+    ] {
+        contains(&snapshot(&format!("{save} --user={user}"), password)?.stderr, expect)?;
+    }
+    let restored = snapshot("restore file --wal-dir=wal", "")?;
+    contains(&restored.stderr, "--wal-dir has no effect")?;
+    restored.ok().map(drop)
+}
+
+/// Follows the manual's recipes for the CORRUPT alarm and for a lost quorum, and checks what a load balancer sees meanwhile.
+#[test]
+fn recovery_works_with_users() -> Result<()> {
+    let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
+    let (ctl, id, port) = (cluster.ctls(&[0])?.swap_remove(1), cluster.id(2)?, cluster.port(0));
+    let is_checked_as = |code: u16| {
+        eventually("the health check", WAIT_TIMEOUT, || {
+            for path in ["", "health", "readyz"] {
+                let found = Curl::new(format!("http://127.0.0.1:{port}/{path}")).args(["-X", "OPTIONS"]).code()?;
+                ensure!(found == code, "/{path}: {found}");
+            }
+            Ok(())
+        })
+    };
+    enable(&ctl)?;
+    let login = gateway(port, "", "auth/authenticate", &json!({"name": "root", "password": "r"}))?;
+    let alarm = json!({"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": u64::from_str_radix(&id, 16)?});
+    gateway(port, login["token"].as_str().unwrap_or_default(), "maintenance/alarm", &alarm)?;
+    says(&ctl, "--user=root:r alarm list", "alarm:CORRUPT")?;
+    is_checked_as(503)?;
+    says(&ctl, "--user=root:r endpoint hashkv --cluster", &format!("{}, ", cluster.members[2].client))?;
+    cluster.kill(2)?;
+    says(&ctl, &format!("--user=root:r member remove {id}"), "removed|not found")?;
+    ctl.ok(&format!("{TIMEOUTS} --user=root:r alarm disarm"))?;
+    is_checked_as(200)?;
+
+    cluster.kill(1)?;
+    is_checked_as(503)?;
+    contains(&ctl.ok("endpoint status --write-out=json")?, "raftAppliedIndex")?;
+    ctl.fail("get /app/a --consistency=s", "user name is empty")?;
+    cluster.kill(0)?;
+    cluster.members[0].flags.push("--force-new-cluster".to_owned());
+    cluster.start(0)?;
+    is_enforced(&ctl)
+}
+
+/// Follows the manual's way back to etcd.
+#[test]
+fn keys_are_mirrored_into_etcd() -> Result<()> {
+    let (ours, theirs) = (StoreProcess::start(Program::Xebec, &[CHEAP])?, StoreProcess::start(Program::Etcd35, &[])?);
+    let (from, to) = (Etcdctl::all(&ours)?.swap_remove(1), Etcdctl::all(&theirs)?.swap_remove(1));
+    enable(&from)?;
+    is_enforced(&from)?;
+    says(&to, "endpoint health", "is healthy")?;
+    let mut mirror = from.command(&format!("--user=root:r make-mirror http://127.0.0.1:{}", theirs.port()));
+    let _mirror = Process::start(&mut mirror, &ours.directory().join("mirror.log"))?;
+    says(&to, "get /app/a", "/app/a\n1\n")
 }
 
 #[test]
