@@ -124,7 +124,7 @@ pub struct HaltArgs {
 /// Arguments of `xebec ctr` and `xebec crictl`.
 #[derive(Args, Debug, Clone)]
 pub struct ClientArgs {
-    /// Data directory of the server or agent. Without it, that of the installed service, or else /var/lib/xebec.
+    /// Data directory of the server or agent. Without it, that of the node of `xebec run`, of the installed service, or else /var/lib/xebec.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Passed to the client; `help` lists its commands.

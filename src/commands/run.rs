@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use admin::cluster::ClusterAccess;
 use admin::token;
@@ -23,6 +24,10 @@ use crate::{allocator, logging};
 /// The number of nodes that fit into the default range of pod addresses.
 const NODES_IN_DEFAULT_RANGE: u16 = 256;
 const LARGE_POD_RANGE: &str = "10.64.0.0/11";
+/// The shortest `--node-monitor-grace-period` within which simulated nodes send their heartbeats.
+const SHORTEST_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The shortest `--node-monitor-grace-period` within which the real node sends its heartbeats.
+const SHORTEST_REAL_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// An error that makes the process exit with this status and without a message.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +37,7 @@ pub struct ExitStatus(pub u8);
 pub async fn run(args: RunArgs) -> Result<()> {
     logging::init(&args.log)?;
     ensure!(!args.node || machine::is_root(), "--node needs root: use sudo, or --simulated-nodes=1");
+    check_grace_period(&args)?;
     allocator::trim_periodically();
     let mut signals = Signals::install()?;
     let file = args.save.as_deref().map(State::create_file).transpose().context("--save")?;
@@ -39,10 +45,13 @@ pub async fn run(args: RunArgs) -> Result<()> {
     let mut awaited = "the API server has not started".to_owned();
     let started = tokio::select! {
         started = start(&args, &mut cluster, &mut node, &mut awaited) => started,
-        signal = signals.next() => Err(ExitStatus(command::status_of_signal(signal as i32)).into()),
+        received = signals.next() => Err(ExitStatus(command::status_of_signal(received.signal as i32)).into()),
         () = tokio::time::sleep(args.start_timeout) => Err(anyhow!("--start-timeout has passed, and {awaited}; --log-level=info shows more")),
     };
-    let status = async { command::run(&args.command, &started?, &mut signals).await }.await;
+    let status = match started {
+        Ok((kubeconfig, data_dir)) => command::run(&args.command, &kubeconfig, data_dir.as_deref(), &mut signals).await,
+        Err(error) => Err(error),
+    };
     if let Some(node) = node {
         node.remove().await;
     }
@@ -59,14 +68,28 @@ pub async fn run(args: RunArgs) -> Result<()> {
     }
 }
 
-/// Starts the test cluster, and returns the path of its kubeconfig. The caller must remove `cluster` and `node`, even if the start fails
-/// partway.
+fn check_grace_period(args: &RunArgs) -> Result<()> {
+    let period = args.node_loss.node_monitor_grace_period;
+    ensure!(
+        period >= SHORTEST_GRACE_PERIOD,
+        "--node-monitor-grace-period must be at least {SHORTEST_GRACE_PERIOD:?}, or healthy nodes would count as lost"
+    );
+    if args.node && period < SHORTEST_REAL_GRACE_PERIOD {
+        eprintln!(
+            "warning: the real node can count as lost with a --node-monitor-grace-period below {SHORTEST_REAL_GRACE_PERIOD:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Starts the test cluster, and returns the path of its kubeconfig and the data directory of its real node. The caller must remove
+/// `cluster` and `node`, even if the start fails partway.
 async fn start(
     args: &RunArgs,
     cluster: &mut Option<Cluster>,
     node: &mut Option<RealNode>,
     awaited: &mut String,
-) -> Result<PathBuf> {
+) -> Result<(PathBuf, Option<PathBuf>)> {
     let mut state = first_state(args)?;
     let saved = state.settings_mut().kubernetes_version;
     args.kubernetes.apply(state.settings_mut())?;
@@ -85,18 +108,18 @@ async fn start(
     }
     let cluster = cluster.insert(Cluster::start(options, state).await?);
     let Some(node) = node else {
-        let names = cluster.simulate_nodes(args.simulated_nodes).await?;
+        let names = cluster.simulate_nodes(args.simulated_nodes, args.node_loss.node_monitor_grace_period).await?;
         cluster.finish_start(&names, awaited).await?;
-        return Ok(cluster.kubeconfig());
+        return Ok((cluster.kubeconfig(), None));
     };
     let access = ClusterAccess { kubeconfig: Some(cluster.kubeconfig()), is_pinned: true, ..ClusterAccess::default() };
     let token = token::create(&access, access.client().await?, Role::Agent, "1h", "xebec run").await?.to_string();
     *awaited = "the node has not imported its images".into();
-    node.join(&token).await?;
+    let data_dir = node.join(&token).await?;
     let names = [real_node::NAME.to_owned()];
     tokio::select! {
         error = node.ended() => Err(error),
-        ready = cluster.finish_start(&names, awaited) => ready.map(|()| cluster.kubeconfig()),
+        ready = cluster.finish_start(&names, awaited) => ready.map(|()| (cluster.kubeconfig(), Some(data_dir))),
     }
 }
 

@@ -117,10 +117,15 @@ impl Cluster {
     }
 
     /// Creates `count` simulated Nodes and returns their names. It also acts as the agent of these Nodes and of all others that have the
-    /// simulation label.
-    pub async fn simulate_nodes(&mut self, count: u16) -> Result<Vec<String>> {
+    /// simulation label, whose heartbeats keep within `grace_period`.
+    pub async fn simulate_nodes(&mut self, count: u16, grace_period: Duration) -> Result<Vec<String>> {
         let settings = &self.header.settings;
-        self.spawn(simulation::run(self.client.clone(), settings.cluster_cidrs.clone(), settings.features()));
+        self.spawn(simulation::run(
+            self.client.clone(),
+            settings.cluster_cidrs.clone(),
+            settings.features(),
+            grace_period,
+        ));
         simulation::create(&self.client, count).await.context("cannot create the simulated nodes")
     }
 

@@ -15,13 +15,14 @@ mod network;
 
 use std::ffi::OsString;
 use std::net::TcpListener;
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
 use nix::sched::{CloneFlags, unshare};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
 use crate::command::remove_variables;
@@ -83,13 +84,14 @@ impl RealNode {
         Ok((Self { supervisor, input, slirp }, listener))
     }
 
-    /// Starts the test node's agent with the join token `token`, and waits until the node has imported its container images.
-    pub async fn join(&mut self, token: &str) -> Result<()> {
-        let mut output = self.supervisor.stdout.take().context("the node has joined already")?;
+    /// Starts the test node's agent with the join token `token`, and waits until the node has imported its container images. Returns
+    /// the agent's data directory.
+    pub async fn join(&mut self, token: &str) -> Result<PathBuf> {
+        let output = self.supervisor.stdout.take().context("the node has joined already")?;
         let sent = self.input.write_all(format!("{token}\n").as_bytes()).await;
-        match sent.and(output.read_u8().await) {
-            Ok(_) => Ok(()),
-            Err(_) => Err(self.ended().await),
+        match sent.and(BufReader::new(output).split(0).next_segment().await) {
+            Ok(Some(data_dir)) => Ok(OsString::from_vec(data_dir).into()),
+            _ => Err(self.ended().await),
         }
     }
 

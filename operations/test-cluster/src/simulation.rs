@@ -5,6 +5,8 @@ mod pod_status;
 mod pods;
 mod volumes;
 
+use std::time::Duration;
+
 use api_client::{Client, Informers, Kind};
 use api_machinery::{ObjectExt, Status};
 use features::Features;
@@ -31,10 +33,11 @@ pub(crate) async fn create(client: &Client, count: u16) -> Result<Vec<String>, S
 }
 
 /// Simulates a test cluster's nodes, pods and volumes until the future is dropped. Each pod gets one address from each of `pod_ranges`.
-pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>, features: Features) {
+/// `grace_period` is the time without a heartbeat after which a node counts as lost.
+pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>, features: Features, grace_period: Duration) {
     let informers = Informers::new(client.backend().clone());
     tokio::join!(
-        nodes::run(&client, &informers, features),
+        nodes::run(&client, &informers, features, grace_period),
         pods::run(&client, &informers, &pod_ranges),
         volumes::run(&client, &informers)
     );

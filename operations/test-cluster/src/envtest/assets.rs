@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use features::KubernetesVersion;
 use file_util::atomic_file;
 
@@ -35,8 +35,9 @@ pub fn create(folder: Option<&Path>, variant: Variant) -> Result<PathBuf> {
         Some(folder) => folder.to_owned(),
         None => default_folder(&program, variant)?,
     })?;
+    // Only the text of the cause is kept, or a denied permission would bring the advice to use sudo.
     fill(&folder, &program, variant)
-        .with_context(|| format!("cannot use {}; --dir chooses another folder", folder.display()))?;
+        .map_err(|error| anyhow!("cannot use {}: {error:#}; --dir chooses another folder", folder.display()))?;
     Ok(folder)
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -19,7 +20,8 @@ use super::{ADDRESS, DATA, NAME, cgroups, mounts};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs as the init process of a test node. It reads a join token from standard input, and runs the agent until the agent exits or the
-/// input is closed. It prints a line when the container images are imported. The process must be single-threaded.
+/// input is closed. When the container images are imported, it prints the machine's path of the agent's data directory, and a NUL. The
+/// process must be single-threaded.
 ///
 /// `problems` takes the agent's data directory, and returns the agent's failed checks.
 pub fn init(directory: &Path, agent_flags: &[OsString], problems: impl AsyncFn(&Path) -> Vec<Problem>) -> Result<()> {
@@ -54,7 +56,8 @@ pub fn init(directory: &Path, agent_flags: &[OsString], problems: impl AsyncFn(&
     let imported = runtime.block_on(async {
         while !reaper.is_finished() {
             if node::has_imported_archives(&data_dir.join("agent")) {
-                return Ok(writeln!(io::stdout())?);
+                io::stdout().write_all(&[directory.join(DATA).as_os_str().as_bytes(), b"\0"].concat())?;
+                return Ok(io::stdout().flush()?);
             }
             if let Some(problem) = problems(&data_dir).await.iter().find(|problem| problem.check == "image-archives") {
                 bail!("--image-archive: {}", problem.cause);

@@ -15,8 +15,10 @@ use serde_json::{Value, json};
 use super::{LABEL, condition, now, set_condition, typed};
 use crate::reconcile::reconcile;
 
-/// The interval at which a Node's Lease is renewed, the same as the kubelet's.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest interval at which a Node's Lease is renewed, the same as a real node's.
+const RENEW_INTERVAL: Duration = Duration::from_secs(8);
+/// How often a Node's Lease is renewed, at least, within the grace period after which the Node counts as lost.
+const RENEWALS_PER_GRACE_PERIOD: u32 = 4;
 /// The first address for simulated Nodes, from the range that RFC 2544 reserves for tests.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 const CAPACITY: [(&str, &str); 4] = [("cpu", "32"), ("memory", "256Gi"), ("ephemeral-storage", "1Ti"), ("pods", "110")];
@@ -27,20 +29,22 @@ pub(super) fn new(name: &str) -> Value {
     json!({"metadata": {"name": name, "labels": labels}})
 }
 
-pub(super) async fn run(client: &Client, informers: &Informers, features: Features) {
+pub(super) async fn run(client: &Client, informers: &Informers, features: Features, grace_period: Duration) {
+    let interval = RENEW_INTERVAL.min(grace_period / RENEWALS_PER_GRACE_PERIOD);
     let (queue, addresses) = (&WorkQueue::new(), &AtomicU32::new(FIRST_ADDRESS.to_bits()));
     let sync = |mut node: Value| async move {
         if node.label(LABEL) != Some("true") {
             return Ok(());
         }
-        queue.add_after(ObjectKey::new("", node.name()), RENEW_INTERVAL);
+        queue.add_after(ObjectKey::new("", node.name()), interval);
         let status = status(&node, || addresses.fetch_add(1, Ordering::Relaxed).into(), features);
-        if status == node["status"] {
-            return renew_lease(client, &node).await;
+        let renewed = renew_lease(client, &node).await;
+        if status != node["status"] {
+            node["status"] = status;
+            let node = typed::<Node>(node)?;
+            client.update_status(&node, &node.status).await?;
         }
-        node["status"] = status;
-        let node = typed::<Node>(node)?;
-        client.update_status(&node, &node.status).await.map(drop)
+        renewed
     };
     reconcile(informers.get::<Node>(), queue.clone(), sync).await;
 }

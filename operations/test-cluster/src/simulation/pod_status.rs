@@ -12,6 +12,7 @@ use super::{condition, set_condition};
 /// The annotation with which a test chooses the phase that a simulated pod advances to.
 const PHASE: &str = "xebec.io/simulated-phase";
 const INVALID_PHASE: &str = "InvalidSimulatedPhase";
+const HELM_HOOK: &str = "helm.sh/hook";
 
 pub(crate) fn has_ended(pod: &Value) -> bool {
     component_helpers::is_pod_terminal(pod)
@@ -25,9 +26,8 @@ pub(super) fn next(pod: &Value, host: IpAddr, new_addresses: impl FnOnce() -> Ve
     if status["reason"] == INVALID_PHASE {
         (status["reason"], status["message"]) = (Value::Null, Value::Null);
     }
-    let is_of_job = pod.list(&["metadata", "ownerReferences"]).iter().any(|owner| owner["kind"] == "Job");
-    let wanted =
-        pod["metadata"]["annotations"][PHASE].as_str().unwrap_or(if is_of_job { "Succeeded" } else { "Running" });
+    let usual = if runs_to_completion(pod) { "Succeeded" } else { "Running" };
+    let wanted = pod["metadata"]["annotations"][PHASE].as_str().unwrap_or(usual);
     match (pod.text(&["status", "phase"]), wanted) {
         // The exit code of a process that SIGTERM has ended.
         _ if pod["metadata"]["deletionTimestamp"].is_string() => end(pod, &mut status, 143, now),
@@ -45,6 +45,13 @@ pub(super) fn next(pod: &Value, host: IpAddr, new_addresses: impl FnOnce() -> Ve
         }
     }
     status
+}
+
+/// Returns whether somebody waits for the pod to end: it belongs to a Job, or is a hook or test of Helm that is not always restarted.
+fn runs_to_completion(pod: &Value) -> bool {
+    let is_hook = pod["metadata"]["annotations"][HELM_HOOK].is_string();
+    (is_hook && matches!(pod.text(&["spec", "restartPolicy"]), "Never" | "OnFailure"))
+        || pod.list(&["metadata", "ownerReferences"]).iter().any(|owner| owner["kind"] == "Job")
 }
 
 fn start(pod: &Value, status: &mut Value, host: IpAddr, addresses: &[IpAddr], now: &str) {

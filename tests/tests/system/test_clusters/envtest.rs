@@ -136,6 +136,8 @@ fn envtest_runs_the_garbage_collector_if_enabled_and_exits_when_its_parent_is_ki
     eventually("nothing is left", TIMEOUT, || env.home.is_clean())?;
     ensure!(!env.home.path("k8s_test_framework_1").exists() && env.home.path("apiserver.crt").exists());
 
+    let denied = run(env.home.command("xebec", "envtest").env("HOME", "/"), "")?.stderr;
+    ensure!(denied.contains("--dir chooses another folder") && !denied.contains("sudo"), "{denied}");
     fs::write(env.home.path("etcd"), "a real one")?;
     env.home.refuses("xebec", "envtest --dir .", "etcd exists and is not a link")
 }

@@ -74,6 +74,16 @@ fn a_real_node_runs_pods_and_leaves_the_machine_as_it_was() -> Result<()> {
 }
 
 #[test]
+fn a_real_node_takes_an_image_while_it_runs_and_attaches_to_its_pod() -> Result<()> {
+    let home = Home::new()?;
+    let script = r#"./xebec ctr images import "$0" >&2 &&
+        echo piped | kubectl run p --image xebec-example:1 --restart Never --pod-running-timeout 3m -q --rm -i -- cat"#;
+    let mut command = home.privileged("xebec", "run --node --offline --start-timeout 4m -- sh -c");
+    contains(&run(command.arg(script).arg(example_images()?), "")?.ok()?, "piped")?;
+    home.is_clean()
+}
+
+#[test]
 fn damaged_image_archive_fails_the_start_of_a_test_cluster_with_a_node() -> Result<()> {
     let home = Home::new()?;
     std::fs::write(home.path("image.tar"), "damaged")?;

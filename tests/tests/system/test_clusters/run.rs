@@ -1,8 +1,10 @@
 //! Tests `xebec run` without root: how it runs the given command, and its simulated nodes.
 
-use std::process::Command;
+use std::fs;
+use std::io::Write;
+use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tests::{eventually, run};
 
 use super::{Home, TIMEOUT, listeners, shows};
@@ -23,6 +25,70 @@ const WORKLOADS: &str = "---
 {apiVersion: v1, kind: Node, metadata: {name: own, labels: {xebec.io/simulated: 'true'}}, status: {capacity: {example.com/gpu: 1}}}
 ";
 
+/// Pods with the annotation of Helm's hooks.
+const HOOKS: &str = "---
+{apiVersion: v1, kind: Pod, metadata: {name: a, annotations: {helm.sh/hook: test}}, spec: {restartPolicy: Never, containers: [{name: c, image: none}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: b, annotations: {helm.sh/hook: 'pre-install,pre-upgrade'}},
+ spec: {restartPolicy: OnFailure, containers: [{name: c, image: none}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: c, annotations: {helm.sh/hook: test, xebec.io/simulated-phase: Failed}},
+ spec: {restartPolicy: Never, containers: [{name: c, image: none}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: d, annotations: {helm.sh/hook: test}}, spec: {containers: [{name: c, image: none}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: e}, spec: {restartPolicy: Never, containers: [{name: c, image: none}]}}
+";
+/// A script that notes its parent's process id, and then each signal that it gets.
+const NOTE_SIGNALS: &str = "trap 'echo INT >>got' INT; trap 'echo TERM >>got; exit 7' TERM; echo $PPID >parent
+for _ in $(seq 5000); do sleep 0.05 & wait; done";
+
+#[test]
+fn command_in_a_terminal_gets_each_signal_once() -> Result<()> {
+    // With `setsid`, the command leaves the group to which the terminal sends Ctrl-C.
+    for prefix in ["", "setsid"] {
+        let home = Home::new()?;
+        fs::write(home.path("note"), NOTE_SIGNALS)?;
+        let mut command = home.command("/usr/bin/script", "/dev/null -qec");
+        command.arg(format!("exec ./xebec run -- {prefix} sh note")).env("SHELL", "/bin/sh");
+        let mut terminal = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        let mut keys = terminal.stdin.take().context("piped")?;
+        let read = |name: &str| anyhow::Ok(fs::read_to_string(home.path(name))?);
+        let pid: u32 = eventually("the command runs", TIMEOUT, || Ok(read("parent")?.trim().parse()?))?;
+        let send = |signal: &str| run(Command::new("kill").args([signal, &pid.to_string()]), "")?.ok();
+        send("-INT")?;
+        eventually("the sent signal arrives", TIMEOUT, || tests::contains(&read("got")?, "INT"))?;
+        keys.write_all(b"\x03")?;
+        eventually("Ctrl-C arrives", TIMEOUT, || tests::contains(&read("got")?, "INT\nINT"))?;
+        send("-TERM")?;
+        assert_eq!(terminal.wait()?.code(), Some(7));
+        assert_eq!(read("got")?, "INT\nINT\nTERM\n", "{prefix}");
+    }
+    Ok(())
+}
+
+#[test]
+fn hooks_of_helm_end_on_simulated_nodes() -> Result<()> {
+    let home = Home::new()?;
+    let cluster = home.start("--simulated-nodes 1")?;
+    cluster.kubectl.run_with("create -f -", HOOKS)?;
+    shows(&cluster.kubectl, "get pods -o jsonpath={..phase}", "Succeeded Succeeded Failed Running Running")?;
+    cluster.finish()
+}
+
+#[test]
+fn only_the_lost_node_is_unreachable_after_a_short_grace_period() -> Result<()> {
+    let home = Home::new()?;
+    home.refuses("xebec", "run --node-monitor-grace-period 900ms true", "must be at least 1s")?;
+    let cluster = home.start("--simulated-nodes 3 --node-monitor-grace-period 5s")?;
+    let lost = "get events --field-selector reason=NodeNotReady -o jsonpath={..involvedObject.name}";
+    for (node, expect) in [("node-1", "node-1"), ("node-2", "node-1 node-2")] {
+        cluster.kubectl.run(&format!("label node {node} xebec.io/simulated-"))?;
+        shows(&cluster.kubectl, lost, expect)?;
+    }
+    cluster.finish()
+}
+
 #[test]
 fn hangup_does_not_stop_xebec_run_under_nohup() -> Result<()> {
     let home = Home::new()?;
@@ -39,6 +105,7 @@ fn xebec_run_exits_with_the_commands_status_and_leaves_nothing_behind() -> Resul
         assert_eq!(command.args(line).env("KUBERNETES_SERVICE_PORT", "1").status()?.code(), Some(status));
         ensure!(!home.path("state").exists() && !home.path("state.part").exists());
     }
+    home.refuses("xebec", "run ./xebec ctr images list", "this test cluster has no real node")?;
     home.refuses("xebec", "run --node true", "--node needs root")?;
     home.refuses("xebec", "run --save missing/state true", "--save: cannot write")?;
     home.is_clean()?;
