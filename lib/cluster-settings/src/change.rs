@@ -12,8 +12,9 @@ const RANGES: [(&str, [&str; 2]); 2] =
     [("cluster-cidr", ["10.42.0.0/16", "fd00:42::/56"]), ("service-cidr", ["10.43.0.0/16", "fd00:43::/112"])];
 
 /// The cluster settings that can be changed freely while the cluster is running.
-const CHANGEABLE: [&str; 9] = [
+const CHANGEABLE: [&str; 10] = [
     "api-vip",
+    crate::EMBEDDED_REGISTRY,
     crate::CRON_TIME_ZONE,
     crate::FEATURE_GATES,
     "network-backend",

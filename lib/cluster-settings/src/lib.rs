@@ -32,6 +32,8 @@ pub const FEATURE_GATES: &str = "feature-gates";
 pub const CLUSTER_CIDR: &str = "cluster-cidr";
 /// The name of the setting that chooses how packets reach the pods of other nodes.
 pub const NETWORK_BACKEND: &str = "network-backend";
+/// The name of the setting that makes nodes share their images. Its flag counts only in a new cluster.
+pub const EMBEDDED_REGISTRY: &str = "embedded-registry";
 const NODE_MASKS: [&str; 2] = ["node-cidr-mask-size-ipv4", "node-cidr-mask-size-ipv6"];
 /// The settings from which nodes get their pod CIDRs. They keep their values when their flags are removed.
 pub const POD_RANGE_SETTINGS: [&str; 3] = [CLUSTER_CIDR, NODE_MASKS[0], NODE_MASKS[1]];
@@ -74,6 +76,7 @@ pub struct ClusterSettings {
     pub network_policy: bool,
     pub dns: bool,
     pub service_lb: bool,
+    pub embedded_registry: bool,
     pub node_ports: RangeInclusive<u16>,
     pub load_balancer_pool: Vec<RangeInclusive<IpAddr>>,
     /// The virtual IP of the API, which moves between the masters.

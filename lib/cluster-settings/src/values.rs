@@ -7,8 +7,8 @@ use features::{KubernetesVersion, Switch};
 use ipnet::IpNet;
 
 use crate::{
-    CRON_TIME_ZONE, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND, NetworkBackend,
-    Values, joined, refuse,
+    CRON_TIME_ZONE, ClusterSettings, EMBEDDED_REGISTRY, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND,
+    NetworkBackend, Values, joined, refuse,
 };
 
 const BACKENDS: [(&str, NetworkBackend); 5] = [
@@ -19,7 +19,7 @@ const BACKENDS: [(&str, NetworkBackend); 5] = [
     ("none", NetworkBackend::None),
 ];
 
-const DEFAULTS: [(&str, &str); 12] = [
+const DEFAULTS: [(&str, &str); 13] = [
     (KUBERNETES_VERSION, ""),
     (FEATURE_GATES, ""),
     ("api-vip", ""),
@@ -30,6 +30,7 @@ const DEFAULTS: [(&str, &str); 12] = [
     ("disable-kube-proxy", "false"),
     ("disable-network-policy", "false"),
     ("disable", ""),
+    (EMBEDDED_REGISTRY, "false"),
     ("service-node-port-range", "30000-32767"),
     ("load-balancer-pool", ""),
 ];
@@ -133,6 +134,7 @@ impl TryFrom<Values> for ClusterSettings {
             network_policy: !is_set("disable-network-policy")?,
             dns: runs("coredns"),
             service_lb: runs("servicelb"),
+            embedded_registry: is_set(EMBEDDED_REGISTRY)?,
             node_ports: one(values, "service-node-port-range", ports_are, ports)?,
             cron_time_zone: text(values, CRON_TIME_ZONE).to_owned(),
             kubernetes_version: kubernetes_version(values)?,
@@ -179,6 +181,7 @@ impl From<ClusterSettings> for Values {
             ("disable-kube-proxy", (!all.service_proxy).to_string()),
             ("disable-network-policy", (!all.network_policy).to_string()),
             ("disable", joined(disabled.map(|part| part.0))),
+            (EMBEDDED_REGISTRY, all.embedded_registry.to_string()),
             ("service-node-port-range", range_text(&all.node_ports)),
             ("api-vip", joined(all.api_vip)),
             (CRON_TIME_ZONE, all.cron_time_zone),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_machinery::{ObjectExt, PROTOBUF_MAGIC, is_mirror, parse_stored};
-use cluster_settings::{ClusterSettings, Invalid, Values, joined};
+use cluster_settings::{ClusterSettings, EMBEDDED_REGISTRY, Invalid, Values, joined};
 use ipnet::IpNet;
 use prost::Message;
 use serde_json::Value;
@@ -30,6 +30,8 @@ pub struct Sources {
     /// that have switched to ServiceCIDR objects.
     service_ranges: [Option<String>; 2],
     in_effect: Values,
+    /// The backend that flannel has written into the Nodes. A file of `--flannel-conf` can choose it too.
+    flannel_backend: Option<String>,
     pod_cidrs: Vec<IpNet>,
     api_address: Option<std::net::IpAddr>,
 }
@@ -112,6 +114,9 @@ impl Sources {
             }
             ("nodes", ..) => {
                 self.pod_cidrs.extend(spec("podCIDRs").filter_map(|cidr| cidr.parse::<IpNet>().ok()));
+                if let Some(backend) = object.annotation("flannel.alpha.coreos.com/backend-type") {
+                    self.flannel_backend = Some(backend.to_owned());
+                }
                 let line = object.annotation("k3s.io/node-args").and_then(|json| parse_stored(json.as_bytes()));
                 if let Some(Value::Array(line)) = &line {
                     self.node_flags.insert(object.name().to_owned(), flag_names(line));
@@ -181,19 +186,28 @@ impl Sources {
         self.flags.get(name).map_or("", String::as_str)
     }
 
+    /// Returns the value of a flag that is no list. k3s records its configuration file and then its command line, and the last value counts.
+    fn last(&self, name: &str) -> &str {
+        self.flag(name).rsplit(',').next().unwrap_or_default()
+    }
+
     /// Returns the network settings for the new cluster. Xebec takes over the network functions that were built into the k3s process.
     /// Network components that ran in pods keep running, so Xebec's counterparts of them are turned off.
     fn network(&self, is_k3s: bool) -> Values {
         let mut values = Values::new();
-        let backend = match (is_k3s, self.flag("flannel-backend")) {
-            (false, _) | (_, "none") => "none",
-            (_, "wireguard-native" | "wireguard") => "wireguard",
-            (_, "host-gw") => "routes",
+        let asked = self.last("flannel-backend");
+        let backend = match self.flannel_backend.as_deref().unwrap_or(asked) {
+            _ if !is_k3s || asked == "none" => "none",
+            "wireguard-native" | "wireguard" => "wireguard",
+            "host-gw" => "routes",
             _ => "vxlan",
         };
         set(&mut values, "network-backend", backend);
         for flag in ["disable-kube-proxy", "disable-network-policy"] {
-            values.insert(flag.into(), (!is_k3s || self.flag(flag) == "true").to_string());
+            values.insert(flag.into(), (!is_k3s || self.last(flag) == "true").to_string());
+        }
+        if is_k3s && self.last(EMBEDDED_REGISTRY) == "true" {
+            set(&mut values, EMBEDDED_REGISTRY, "true");
         }
         let dns = self.disables("coredns").then_some("coredns");
         let service_lb = (!is_k3s || self.disables("servicelb")).then_some("servicelb");

@@ -77,6 +77,24 @@ fn import_detects_the_settings_of_k3s_from_its_nodes_and_removes_the_k3s_finaliz
 }
 
 #[test]
+fn import_keeps_the_backend_that_flannel_uses_and_the_embedded_registry() {
+    for (flags, in_use, expected) in [
+        ("--flannel-backend=vxlan --flannel-backend=wireguard-native", None, "wireguard"),
+        ("--flannel-conf=/etc/flannel.json", Some("wireguard"), "wireguard"),
+        ("--flannel-backend=none --flannel-backend=none", Some("vxlan"), "none"),
+    ] {
+        let line = json!(Vec::from_iter(["server", "--embedded-registry"].into_iter().chain(flags.split(' '))));
+        let annotations =
+            json!({"k3s.io/node-args": line.to_string(), "flannel.alpha.coreos.com/backend-type": in_use});
+        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a", "annotations": annotations}});
+        let mut converter = converter();
+        convert(&mut converter, "minions/a", node.to_string());
+        let values = Values::from(converter.finish().1.sources.settings(true, &Values::new()).unwrap());
+        assert_eq!([&values["network-backend"], &values["embedded-registry"]], [expected, "true"], "{flags}");
+    }
+}
+
+#[test]
 fn ciphertext_of_any_length_fails_to_decrypt_with_a_wrong_key() {
     for provider in ["aescbc", "aesgcm", "secretbox"] {
         let keys = json!({"keys": [{"name": "a:b", "secret": format!("{}=", "A".repeat(43))}]});
