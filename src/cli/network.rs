@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use cluster_settings::{CRON_TIME_ZONE, ClusterSettings, Values, joined};
+use cluster_settings::{CRON_TIME_ZONE, ClusterSettings, EMBEDDED_REGISTRY, Values, joined};
 use machine::{AddressFlags, MasterAddresses, Search};
 use masters::settings;
 
@@ -41,6 +41,10 @@ pub struct NetworkArgs {
     /// Do not enforce NetworkPolicies.
     #[arg(long)]
     disable_network_policy: bool,
+    /// Share images between the nodes of a new cluster, for the registries under `mirrors` in registries.yaml; in an existing cluster, use
+    /// `xebec cluster settings`.
+    #[arg(long)]
+    embedded_registry: bool,
     /// Ports for Services of type NodePort [default: 30000-32767].
     #[arg(long, value_name = "FIRST-LAST")]
     service_node_port_range: Option<String>,
@@ -153,6 +157,7 @@ impl ServerArgs {
             ("network-backend", flags.network_backend),
             ("disable-kube-proxy", switch(flags.disable_kube_proxy)),
             ("disable-network-policy", switch(flags.disable_network_policy)),
+            (EMBEDDED_REGISTRY, switch(flags.embedded_registry)),
             ("disable", (!disabled.is_empty()).then_some(disabled)),
             ("service-node-port-range", flags.service_node_port_range),
             ("api-vip", flags.api_vip.map(|vip| vip.to_string())),

@@ -182,6 +182,8 @@ pub struct AgentConfig {
     pub service_proxy: bool,
     /// Whether to enforce NetworkPolicies.
     pub network_policy: bool,
+    /// Whether to share images with the other nodes.
+    pub embedded_registry: bool,
     /// Whether to serve the cluster DNS.
     pub dns: bool,
     /// Whether to announce the addresses of LoadBalancer Services.
@@ -260,6 +262,7 @@ impl AgentConfig {
             backend: Backend::default(),
             service_proxy: true,
             network_policy: true,
+            embedded_registry: false,
             dns: true,
             load_balancer: true,
             proxy_mode: ProxyMode::default(),

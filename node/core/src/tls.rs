@@ -25,7 +25,8 @@ where
     move |source| AgentError::Identity { what, source: source.into() }
 }
 
-fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
+/// Returns the certificates in `pem`, of which there must be one at least.
+pub fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
     let what = "certificate";
     let text = pem.read().map_err(invalid(what))?;
     let list = CertificateDer::pem_slice_iter(text.as_slice()).collect::<Result<Vec<_>, _>>().map_err(invalid(what))?;
@@ -81,6 +82,15 @@ pub fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, Agen
         .with_client_auth_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
         .map_err(invalid(what))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// Returns the agent's TLS configuration as a client of other nodes: it trusts only `ca`, and presents `identity`.
+pub fn node_client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, AgentError> {
+    let verifier = CaVerifier::of_cluster(&certificates(ca)?).map_err(invalid("CA"))?;
+    let mut config = client_config(ca, identity)?;
+    config.dangerous().set_certificate_verifier(Arc::new(verifier));
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use health::Health;
 use k8s_cri::v1::VersionResponse;
-use node_core::config::{AgentConfig, CgroupDriver, RuntimeConfig};
+use node_core::config::{AgentConfig, CgroupDriver};
 use node_core::error::AgentError;
 use node_network::prepare_netns_dir;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 use crate::containerd::{Containerd, Handlers, Options, PROBE_PERIOD, PROBE_TIMEOUT};
 use crate::cri::{Cri, Hold};
 use crate::images::ImagesConfig;
+use crate::images::sharing::Sharing;
 use crate::{address_leases, images};
 
 /// How often the container runtime is polled until it first responds.
@@ -26,6 +27,8 @@ pub struct Runtime {
     pub cri: Cri,
     /// The cgroup driver of the agent's own containerd. An external runtime has to be asked for its driver.
     pub cgroup_driver: Option<CgroupDriver>,
+    /// The rules for sharing images, if the cluster shares them and the agent runs its own containerd.
+    pub sharing: Option<Arc<Sharing>>,
     own: Option<(Arc<Containerd>, ImagesConfig)>,
     health: Health,
 }
@@ -35,16 +38,22 @@ impl Runtime {
     /// driver, and is called only if the agent runs its own containerd.
     pub fn new(config: &AgentConfig, own_driver: impl FnOnce() -> CgroupDriver) -> Result<Runtime, AgentError> {
         if let Some(endpoint) = &config.container_runtime_endpoint {
-            warn_of_unused_options(&config.runtime);
+            warn_of_unused_options(config);
             return Ok(Runtime {
                 cri: Cri::new(endpoint),
                 cgroup_driver: None,
+                sharing: None,
                 own: None,
                 health: config.health.clone(),
             });
         }
         let driver = own_driver();
-        let options = Options { runtime: config.runtime.clone(), systemd_cgroup: driver == CgroupDriver::Systemd };
+        let sharing = config.embedded_registry.then(|| Sharing::new(&config.data_dir)).transpose();
+        let options = Options {
+            runtime: config.runtime.clone(),
+            systemd_cgroup: driver == CgroupDriver::Systemd,
+            sharing: sharing.map_err(AgentError::io(&config.data_dir))?.map(Arc::new),
+        };
         Ok(Runtime {
             cgroup_driver: Some(driver),
             ..Runtime::own(&config.data_dir, config.backend, options, &config.health)?
@@ -58,6 +67,7 @@ impl Runtime {
         options: Options,
         health: &Health,
     ) -> Result<Runtime, AgentError> {
+        let sharing = options.sharing.clone();
         let containerd = Containerd::new(agent_dir, options, health)
             .map_err(|e| AgentError::Runtime { endpoint: "containerd".into(), source: e.into() })?;
         let containerd = match backend {
@@ -71,7 +81,8 @@ impl Runtime {
         };
         let cri = containerd.cri().clone();
         cri.gate().hold(Hold::Images);
-        Ok(Runtime { cri, cgroup_driver: None, own: Some((Arc::new(containerd), images)), health: health.clone() })
+        let own = Some((Arc::new(containerd), images));
+        Ok(Runtime { cri, cgroup_driver: None, sharing, own, health: health.clone() })
     }
 
     /// Returns the runtime handlers of the agent's own containerd, or `None` for an external runtime.
@@ -139,8 +150,10 @@ impl Runtime {
     }
 }
 
-fn warn_of_unused_options(options: &RuntimeConfig) {
+fn warn_of_unused_options(config: &AgentConfig) {
+    let options = &config.runtime;
     let flags = [
+        ("--embedded-registry", config.embedded_registry),
         ("--private-registry", options.private_registry.is_some()),
         ("--snapshotter", options.snapshotter.is_some()),
         ("--selinux", options.selinux.is_some()),

@@ -21,6 +21,7 @@ mod real_tests;
 mod recovery;
 mod registries;
 mod reserve;
+mod selinux;
 mod snapshotter;
 mod state_dir;
 mod supervisor;
@@ -29,7 +30,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-pub use api::{Api, Snapshot};
+pub use api::{Api, Image, Snapshot};
 pub use config::{Options, PROVIDER_BIN_DIR, PROVIDER_CONF_DIR, SHIM, cni_bin_dir};
 pub use ctr::client_environment;
 pub use ctr::{ctr, ctr_with_input};
@@ -39,6 +40,7 @@ pub(crate) use leaked_shims::sweep_shims;
 use parking_lot::Mutex;
 pub use recovery::remove_container;
 pub use registries::{RegistryFindings, check_registries};
+pub use selinux::check_labels;
 pub use snapshotter::has_overlayfs;
 pub use state_dir::{remove_state, volatile_dir};
 pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};
@@ -114,7 +116,7 @@ impl ContainerdError {
 }
 
 /// Writes a file that only root can read, unless it already has this text. A missing file counts as empty.
-fn write_if_changed(path: &Path, text: &str) -> std::io::Result<()> {
+pub(crate) fn write_if_changed(path: &Path, text: &str) -> std::io::Result<()> {
     if std::fs::read(path).unwrap_or_default() != text.as_bytes() {
         std::fs::create_dir_all(path.parent().unwrap_or(path))?;
         atomic_file::write_private(path, text)?;
@@ -159,9 +161,11 @@ impl Containerd {
         let paths = config::Paths::new(agent_dir)?;
         let cri = Cri::new(&paths.socket.to_string_lossy());
         cri.gate().hold(Hold::Containers);
+        let snapshotter = snapshotter::choose(&paths.root, options.runtime.snapshotter.as_deref());
+        selinux::label(&paths.root, &snapshotter, &options.runtime);
         Ok(Containerd {
             cri,
-            snapshotter: snapshotter::choose(&paths.root, options.runtime.snapshotter.as_deref()),
+            snapshotter,
             options,
             rewriter: registries::Rewriter::default(),
             search: Mutex::default(),

@@ -18,6 +18,7 @@ pub mod node_credentials;
 mod pause;
 pub mod pull;
 mod record;
+pub mod sharing;
 mod watcher;
 
 use std::path::{Path, PathBuf};

@@ -16,6 +16,7 @@ mod metrics;
 mod node_logs;
 mod pods;
 mod ports;
+mod registry;
 mod routes;
 mod run;
 mod spdy;
@@ -43,6 +44,7 @@ use node_pods::interfaces::NodeFacts;
 use node_resources::cgroups::Cgroups;
 use node_runtime::cri::Cri;
 use node_volumes::{LocalVolumes, Volumes};
+pub use registry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -65,6 +67,7 @@ pub struct Dependencies {
     pub own_node: watch::Receiver<LocalNode>,
     pub facts: NodeFacts,
     pub policy_gate: Arc<PolicyGate>,
+    pub registry: Option<Arc<Registry>>,
 }
 
 /// The state that the request handlers share.
@@ -128,7 +131,10 @@ pub async fn serve(
             tokio::spawn(connections::serve(listener, router, stop.clone()));
         }
     }
-    let router = routes::guarded(routes::table(), access).with_state(context);
+    let mut router = routes::guarded(routes::table(), access).with_state(context);
+    if let Some(registry) = deps.registry.clone() {
+        router = registry.router().fallback_service(router);
+    }
     let connection = move |stream| connection(stream, router.clone(), deps.clone());
     connections::accept(listeners.tls, stop, connection).await;
 }

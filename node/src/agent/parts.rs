@@ -26,6 +26,7 @@ use node_resources::machine::Machine;
 use node_runtime::cri::runtime_features::RuntimeFeatures;
 use node_runtime::images::node_credentials::NodeCredentials;
 use node_runtime::images::pull::{PullLimits, PullRecords};
+use node_server::server::Registry;
 use node_volumes::{ImageVolumes, LocalVolumes, Volumes};
 
 use super::Agent;
@@ -38,6 +39,7 @@ pub(super) struct Parts {
     pub cgroups: Cgroups,
     pub allocations: Arc<Allocations>,
     pub pull_records: Arc<PullRecords>,
+    pub registry: Option<Arc<Registry>>,
     pub tunnel_targets: Arc<TunnelTargets>,
     pub facts: NodeFacts,
     node_fields: NodeFields,
@@ -60,13 +62,15 @@ impl Parts {
         *agent.runtime_features.write() = RuntimeFeatures::of(&runtime_status);
         let cgroups = Cgroups::open(config, machine, runtime).await;
         let (pods_dir, cpu_manager) = (volumes.pods_dir().to_owned(), cgroups.cpu_manager().clone());
-        let pulls = config.data_dir.join("image-pulls");
+        let pull_records = Arc::new(PullRecords::open(&config.data_dir.join("image-pulls"), &runtime.cri).await);
+        let registry = |sharing| Registry::new(config.clone(), runtime.cri.clone(), pull_records.clone(), sharing);
         Ok(Parts {
             volumes: Arc::new(volumes),
             local_volumes,
             allocations: Arc::new(Allocations::new(pods_dir, capacity, cpu_manager).with_swap(cgroups.swap())),
             cgroups,
-            pull_records: Arc::new(PullRecords::open(&pulls, &runtime.cri).await),
+            registry: runtime.sharing.clone().map(registry),
+            pull_records,
             tunnel_targets: Arc::default(),
             facts: NodeFacts {
                 host_ips: host_ips.clone(),
@@ -105,6 +109,7 @@ impl Parts {
             runtime_features: agent.runtime_features.clone(),
             pull_records: self.pull_records.clone(),
             pull_limits: PullLimits::new(&config.kubelet),
+            peers: self.registry.clone().map(|registry| registry as _),
             node_credentials: NodeCredentials::new(config),
             kernel: Kernel::read(signed(agent.machine.memory_bytes), &self.cgroups),
             volumes: volumes.clone(),

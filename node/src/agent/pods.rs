@@ -49,6 +49,7 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     tasks.keep_running("kubelet-directory-task", directory, |(directory, health)| directory.keep_linked(health));
     shutdown::start(tasks, config, &pods);
     start_resources(agent, &parts, pods.clone());
+    share_images(agent, &parts);
     serve(agent, &parts, listeners, pods.clone());
     let state = (parts.volumes.kubelet_dir().pods_api(), pods.clone());
     let encode = config.encode_pod;
@@ -151,6 +152,18 @@ fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
     tasks.keep_running("pod-watch", pods, Pods::run);
 }
 
+/// Starts the embedded registry, if the node shares images.
+fn share_images(agent: &Agent, parts: &Parts) {
+    if let Some(registry) = parts.registry.clone() {
+        let (client, stop) = (agent.client.clone(), agent.tasks.stop.clone());
+        let check = agent.config.health.check("embedded-registry", "see the agent's log");
+        agent
+            .tasks
+            .tracker
+            .spawn(check.supervise(stop.clone(), move || registry.clone().run(client.clone(), stop.clone())));
+    }
+}
+
 /// Starts serving the agent's API on `listeners`. They were bound when the agent started, so that a port that is in use makes the command
 /// fail. If the serving task is restarted, it binds the ports again.
 fn serve(agent: &Agent, parts: &Parts, listeners: Listeners, pods: Arc<Pods>) {
@@ -170,6 +183,7 @@ fn serve(agent: &Agent, parts: &Parts, listeners: Listeners, pods: Arc<Pods>) {
         own_node: agent.registrar.own.subscribe(),
         facts: parts.facts.clone(),
         policy_gate: agent.policy_gate.clone(),
+        registry: parts.registry.clone(),
     });
     let (stop, mut bound) = (agent.tasks.stop.clone(), Some(listeners));
     let fix = "free the agent's ports, or choose others";

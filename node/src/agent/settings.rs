@@ -18,6 +18,7 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     config.service_proxy = settings.service_proxy;
     config.network_policy = settings.network_policy;
     config.dns = settings.dns;
+    config.embedded_registry = settings.embedded_registry;
     config.load_balancer = settings.service_lb;
     config.second_address = config.second_address.filter(|_| lacks_family(config));
     config.node_ips.extend(config.second_address.and_then(|second| (second.find)(config.node_ip)));

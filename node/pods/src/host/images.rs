@@ -98,6 +98,7 @@ impl HostLauncher {
             recorder: &self.recorder,
             records: &self.pull_records,
             limits: &self.pull_limits,
+            peers: self.peers.as_deref(),
             verifies_credentials: self.config.kubelet.verify_image_pull_credentials,
             node_credentials: &self.node_credentials,
             service_accounts: self,

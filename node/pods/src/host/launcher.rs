@@ -19,6 +19,7 @@ use node_runtime::cri::Cri;
 use node_runtime::cri::runtime_features::{HandlerFeatures, SharedFeatures};
 use node_runtime::images::node_credentials::NodeCredentials;
 use node_runtime::images::pull::{PullBackoff, PullLimits, PullRecords};
+use node_runtime::images::sharing::Peers;
 use node_runtime::logs;
 
 use super::{HostResources, HostVolumes};
@@ -52,6 +53,7 @@ pub struct HostLauncher {
     pub runtime_features: SharedFeatures,
     pub pull_records: Arc<PullRecords>,
     pub pull_limits: PullLimits,
+    pub peers: Option<Arc<dyn Peers>>,
     pub node_credentials: NodeCredentials,
     pub kernel: Kernel,
     pub volumes: Arc<HostVolumes>,

@@ -58,8 +58,12 @@ pub struct Image {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Descriptor {
+    #[prost(string, tag = "1")]
+    pub media_type: String,
     #[prost(string, tag = "2")]
     pub digest: String,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
 }
 
 /// containerd's record of a container or a sandbox.
@@ -103,13 +107,19 @@ struct List {
     items: Vec<Vec<u8>>,
 }
 
-/// The request message for all containerd calls that this module makes. Each of these calls has at most two string fields.
+/// The request message of the calls that have at most two string fields.
 #[derive(Clone, PartialEq, Message)]
 struct Arguments {
     #[prost(string, tag = "1")]
     first: String,
     #[prost(string, tag = "2")]
     second: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct CreateImage {
+    #[prost(message, optional, tag = "1")]
+    image: Option<Image>,
 }
 
 /// A client of containerd's API, in the containerd namespace that CRI uses.
@@ -134,6 +144,18 @@ impl Api {
 
     pub async fn images(&self) -> Result<Vec<Image>, Status> {
         self.call("images.v1.Images/List", "", "").await
+    }
+
+    /// Gives the image `from` the further name `name`, unless another image has it.
+    pub(crate) async fn tag(&self, from: &str, name: String) -> Result<(), Status> {
+        let image = self.call::<Image>("images.v1.Images/Get", from, "").await?.pop();
+        match self
+            .send::<_, ()>("images.v1.Images/Create", CreateImage { image: image.map(|image| Image { name, ..image }) })
+            .await
+        {
+            Err(status) if status.code() != Code::AlreadyExists => Err(status),
+            _ => Ok(()),
+        }
     }
 
     pub async fn snapshots(&self, snapshotter: &str) -> Result<Vec<Snapshot>, Status> {
@@ -161,12 +183,21 @@ impl Api {
         }
     }
 
-    /// Calls a method of containerd and returns the items of all responses. `first` and `second` are the request's string fields 1 and 2.
-    /// Unary methods work too, because on the wire a unary response is a stream of one message.
+    /// Calls a method whose request has the string fields `first` and `second`.
     async fn call<T: Message + Default>(&self, method: &str, first: &str, second: &str) -> Result<Vec<T>, Status> {
+        self.send(method, Arguments { first: first.into(), second: second.into() }).await
+    }
+
+    /// Calls a method of containerd and returns the items of all responses. Unary methods work too, because on the wire a unary response
+    /// is a stream of one message.
+    async fn send<R: Message + 'static, T: Message + Default>(
+        &self,
+        method: &str,
+        request: R,
+    ) -> Result<Vec<T>, Status> {
         let path = PathAndQuery::try_from(format!("/containerd.services.{method}"));
         let path = path.map_err(|e| Status::internal(e.to_string()))?;
-        let mut request = Request::new(Arguments { first: first.into(), second: second.into() });
+        let mut request = Request::new(request);
         request.set_timeout(REQUEST_TIMEOUT);
         let namespace = MetadataValue::from_static(NAMESPACE);
         let metadata = request.metadata_mut();
@@ -174,7 +205,7 @@ impl Api {
         let mut client = Grpc::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let ready = client.ready().await;
         ready.map_err(|e| Status::unavailable(e.to_string()))?;
-        let codec = ProstCodec::<Arguments, List>::default();
+        let codec = ProstCodec::<R, List>::default();
         let stream = client.server_streaming(request, path, codec).await?;
         let lists: Vec<List> = stream.into_inner().try_collect().await?;
         let items = lists.iter().flat_map(|list| &list.items);

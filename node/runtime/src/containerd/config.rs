@@ -4,6 +4,7 @@
 //! This module must not know how containerd is started.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use node_core::config::RuntimeConfig;
 use node_io::find_program;
@@ -13,6 +14,7 @@ use toml::{Table, Value};
 use super::handlers::Handler;
 use super::{ContainerdError, handlers, programs, state_dir};
 use crate::containerd::PAUSE_IMAGE;
+use crate::images::sharing::Sharing;
 
 /// The program that containerd starts for each pod.
 pub const SHIM: &str = "containerd-shim-runc-v2";
@@ -91,6 +93,7 @@ impl Paths {
 pub struct Options {
     pub runtime: RuntimeConfig,
     pub(crate) systemd_cgroup: bool,
+    pub(crate) sharing: Option<Arc<Sharing>>,
 }
 
 /// The programs and capabilities that the machine has; see [`machine_facts`].

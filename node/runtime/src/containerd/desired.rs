@@ -69,12 +69,13 @@ impl Containerd {
 
     fn add_registries(&self, config: &mut Table) {
         let named = self.options.runtime.private_registry.as_deref();
-        let registries = Registries::load(named, &self.paths, &self.rewriter);
+        let mut registries = Registries::load(named, &self.paths, &self.rewriter);
+        let shared = self.options.sharing.as_ref().map_or(Ok(()), |sharing| registries.share(sharing));
         registries.configure(config, &self.paths);
         let file = registries::file(named).display();
         let problems = registries.problems.iter();
         let mut problems: Vec<_> = problems.map(|error| format!("{file}: {error}")).collect();
-        if let Err(error) = registries.write(&self.paths) {
+        if let Err(error) = registries.write(&self.paths).and(shared) {
             problems.push(format!("cannot apply {file}: {error}"));
         }
         self.registries_check.record_causes(&problems);

@@ -21,6 +21,7 @@ use toml::Table;
 
 use super::config::{CRI_PLUGIN, HOSTS_DIR, Paths, table_at};
 use super::write_if_changed;
+use crate::images::sharing::{Entries, Sharing};
 use crate::private_yaml;
 use crate::private_yaml::YamlError;
 pub(super) use rewrite::Rewriter;
@@ -168,6 +169,7 @@ pub(super) struct Registries {
     hosts: BTreeMap<String, String>,
     /// The registry credentials, as the table `registry.configs` of containerd's configuration.
     credentials: Table,
+    entries: Entries,
     pub(super) problems: Vec<RegistryError>,
     warnings: Vec<String>,
 }
@@ -255,6 +257,10 @@ impl Registries {
         let file = File::parse(&text)?;
         registries.text = text;
         registries.warnings = file.warnings();
+        registries.entries = Entries {
+            mirrors: file.mirrors.iter().flatten().map(|(host, _)| host.clone()).collect(),
+            configs: file.configs().map(|(host, _)| host.to_owned()).collect(),
+        };
         registries.hosts = hosts::files(&file, rewriter, &mut registries.problems);
         for (host, config) in file.configs() {
             match &config.auth {
@@ -278,6 +284,14 @@ impl Registries {
         let fields = fields.map(|(key, value)| Some((key.to_owned(), value.clone()?.into())));
         let table = table_at(&mut self.credentials, &[api_host(host), "auth"]);
         table.extend(fields.into_iter().flatten());
+    }
+
+    /// Makes the agent the first mirror of each registry whose images are shared.
+    pub(super) fn share(&mut self, sharing: &Sharing) -> io::Result<()> {
+        sharing.set_entries(&self.entries);
+        let shared = self.entries.mirrors.iter().filter(|host| self.entries.is_shared(host));
+        hosts::put_first(&mut self.hosts, shared, &sharing.mirror.publish()?);
+        Ok(())
     }
 
     pub(super) fn configure(&self, config: &mut Table, paths: &Paths) {

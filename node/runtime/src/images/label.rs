@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use tonic::{Code, Status};
 
-use crate::containerd::Api;
+use crate::containerd::{Api, Image};
 use crate::cri::Cri;
 
 pub(super) const IMPORTED: &str = "xebec.io/imported";
@@ -18,7 +18,10 @@ pub(crate) async fn imported_images(cri: &Cri) -> Result<HashSet<String>, Status
         Err(status) if status.code() == Code::Unimplemented => Vec::new(),
         images => images?,
     };
-    images
-        .retain(|image| image.target.as_ref().is_some_and(|target| image.labels.get(IMPORTED) == Some(&target.digest)));
+    images.retain(is_imported);
     Ok(images.into_iter().map(|image| image.name).collect())
+}
+
+pub(super) fn is_imported(image: &Image) -> bool {
+    image.target.as_ref().is_some_and(|target| image.labels.get(IMPORTED) == Some(&target.digest))
 }

@@ -22,6 +22,7 @@ use crate::cri::{Cri, describe};
 use crate::images::credential_provider::Requester;
 use crate::images::keyring::{Credential, InvalidSecret};
 use crate::images::node_credentials::{NodeCredentials, ServiceAccounts};
+use crate::images::sharing::{Fallback, Peers};
 use crate::images::{imported_images, keyring};
 pub use limits::PullLimits;
 pub use records::PullRecords;
@@ -77,6 +78,8 @@ enum AttemptError {
     Provider(String),
     #[error("image not found after pulling")]
     NotFound,
+    #[error("no other node shares this image")]
+    NotShared,
     #[error("{}", describe(.0))]
     Runtime(tonic::Status),
 }
@@ -127,6 +130,8 @@ pub struct Pull<'a> {
     pub recorder: &'a Recorder,
     pub records: &'a PullRecords,
     pub limits: &'a PullLimits,
+    /// The other nodes, if they share their images.
+    pub peers: Option<&'a dyn Peers>,
     /// Whether a pod needs credentials of its own for an image that another pod has pulled with credentials.
     pub verifies_credentials: bool,
     pub node_credentials: &'a NodeCredentials,
@@ -149,6 +154,9 @@ impl Pull<'_> {
         let policy = self.image_request.policy();
         let credentials = self.credentials(image);
         let valid = credentials.as_deref().unwrap_or_default();
+        // Peers move no tag that the node has, and `Always` asks for the word of the registry.
+        let fallback = self.peers.and_then(|peers| Fallback::of(image, peers));
+        let fallback = fallback.filter(|fallback| policy != "Always" && (present.is_none() || fallback.has_digest()));
         let usable = match present {
             Some(found) if policy != "Always" && self.may_use(&found, valid).await => Some(found),
             _ => None,
@@ -167,7 +175,7 @@ impl Pull<'_> {
                 Err(PullError { waiting: waiting("ErrImageNeverPull", message), retry_at: None })
             }
             None => match credentials {
-                Ok(credentials) => self.pull(image, &credentials, backoff).await,
+                Ok(credentials) => self.pull(image, &credentials, fallback, backoff).await,
                 Err(invalid) => {
                     Err(PullError { waiting: waiting("ErrImagePull", invalid.to_string()), retry_at: None })
                 }
@@ -206,6 +214,7 @@ impl Pull<'_> {
         self,
         image: &str,
         credentials: &[Credential],
+        fallback: Option<Fallback<'_>>,
         backoff: &mut PullBackoff,
     ) -> Result<cri::Image, PullError> {
         let name = self.image_request.container;
@@ -222,7 +231,7 @@ impl Pull<'_> {
         let queued = Instant::now();
         let _slot = self.limits.admit().await;
         let started = Instant::now();
-        let pulled = self.pull_with(image, credentials).await;
+        let pulled = self.pull_with(image, credentials, fallback).await;
         match pulled {
             Ok(found) => {
                 backoff.failures.remove(image);
@@ -241,8 +250,13 @@ impl Pull<'_> {
         }
     }
 
-    /// Tries each credential, the pod's before the node's, until the registry accepts one.
-    async fn pull_with(&self, image: &str, credentials: &[Credential]) -> Result<cri::Image, PullFailure> {
+    /// Tries each credential, the pod's before the node's, until the registry accepts one. Then it turns to the other nodes.
+    async fn pull_with(
+        &self,
+        image: &str,
+        credentials: &[Credential],
+        fallback: Option<Fallback<'_>>,
+    ) -> Result<cri::Image, PullFailure> {
         let unrecorded = |source| PullFailure::Intent { image: image.into(), source };
         let intent = self.records.begin(image).map_err(unrecorded)?;
         let (of_node, failed_providers) = self.node_credentials.lookup(image, self.requester()).await;
@@ -251,13 +265,18 @@ impl Pull<'_> {
             candidates.push(None);
         }
         let mut errors = Vec::from_iter(failed_providers.into_iter().map(AttemptError::Provider));
+        let mut is_outage = false;
         for credential in candidates {
             let auth = credential.map(|c| c.auth.clone());
-            let pulled = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
-                Ok(reference) => self.cri.image_status(&reference).await,
-                Err(status) => Err(status),
+            let reference = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
+                Ok(reference) => reference,
+                Err(status) => {
+                    is_outage = fallback.is_some() && Fallback::is_outage(&status);
+                    errors.push(AttemptError::Runtime(status));
+                    if is_outage { break } else { continue }
+                }
             };
-            match pulled {
+            match self.cri.image_status(&reference).await {
                 Ok(Some(found)) => {
                     // Every pod has the node's credentials, but not those of a service account.
                     let is_own = |c: &&Credential| credentials.contains(c) || !c.secret.is_empty();
@@ -265,6 +284,19 @@ impl Pull<'_> {
                     return Ok(found);
                 }
                 Ok(None) => errors.push(AttemptError::NotFound),
+                Err(status) => {
+                    intent.keep();
+                    return Err(PullFailure::Attempts(vec![AttemptError::Runtime(status)]));
+                }
+            }
+        }
+        if let Some(fallback) = fallback.filter(|fallback| is_outage || fallback.has_digest()) {
+            match fallback.pull(self.cri, self.records, self.sandbox.clone()).await {
+                Ok(Some(found)) => {
+                    intent.pulled(&found, None);
+                    return Ok(found);
+                }
+                Ok(None) => errors.push(AttemptError::NotShared),
                 Err(status) => errors.push(AttemptError::Runtime(status)),
             }
         }

@@ -168,6 +168,12 @@ fn by_certificate(peer: &ClientCertificate) -> Option<User> {
     Some(User { name: name.to_string(), uid: String::new(), groups, extra: BTreeMap::new() })
 }
 
+/// Returns the name of the node whose certificate this is.
+pub(super) fn node_of(peer: &ClientCertificate) -> Option<String> {
+    let user = by_certificate(peer).filter(|user| user.groups.iter().any(|group| group == "system:nodes"))?;
+    user.name.strip_prefix("system:node:").map(str::to_owned)
+}
+
 fn verb(method: &Method) -> &'static str {
     match *method {
         Method::POST => "create",

@@ -119,7 +119,7 @@ pub const FLAGS: &[Row] = &[
     ("pause-image", Needless("the pause image is built in; a drop-in file of containerd can name another")),
     ("system-default-registry K3S_SYSTEM_DEFAULT_REGISTRY airgap-extra-registry", Needless("only --ingress-controller pulls an image; name a mirror in --private-registry")),
     ("docker image-service-endpoint", Needless("pods run in containerd, which does not see Docker's images; for another runtime, name its CRI socket with --container-runtime-endpoint")),
-    ("embedded-registry", Needless("nodes do not share images; name a mirror in --private-registry")),
+    ("embedded-registry", Same),
     ("disable-default-registry-endpoint", Refused("the registry itself is always tried after its mirrors; remove it, and block the registry in the firewall")),
     ("nonroot-devices", Needless("set device_ownership_from_security_context in a drop-in file of containerd")),
     ("rootless", Refused("a node needs root; without root, run a master with --disable-agent")),

@@ -7,8 +7,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_settings::{
-    CLUSTER_CIDR, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND, POD_RANGE_SETTINGS,
-    Values, joined,
+    CLUSTER_CIDR, ClusterSettings, EMBEDDED_REGISTRY, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND,
+    POD_RANGE_SETTINGS, Values, joined,
 };
 use features::{KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
@@ -122,7 +122,9 @@ impl Record {
         let own = ClusterSettings::changeable(start.flags);
         let recorded = self.flags.get(start.name).cloned().unwrap_or_default();
         let is_edited = |flag: &String| {
-            own.get(flag) != recorded.get(flag)
+            // Many configuration files have this flag from k3s, and version 0.6 gave it no effect.
+            flag != EMBEDDED_REGISTRY
+                && own.get(flag) != recorded.get(flag)
                 && match start.last {
                     LastStart::Unknown => true,
                     LastStart::Joined => false,

@@ -3,6 +3,7 @@
 
 mod handlers;
 mod registries;
+mod sharing;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

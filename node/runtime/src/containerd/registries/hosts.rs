@@ -41,6 +41,19 @@ pub(super) fn files(file: &File, rewriter: &Rewriter, problems: &mut Vec<Registr
     mirrors.into_iter().map(one).collect()
 }
 
+/// Inserts the mirror `table` before the others of each of these `hosts`. A host without a file keeps what the default file gave it.
+pub(super) fn put_first<'a>(
+    files: &mut BTreeMap<String, String>,
+    hosts: impl Iterator<Item = &'a String>,
+    table: &str,
+) {
+    let default = files.get(DEFAULT_FOLDER).map_or(HOST_TABLE, String::as_str).to_owned();
+    for host in hosts.filter(|host| *host == WILDCARD || is_host(host)) {
+        let text = files.entry(host.replace(WILDCARD, DEFAULT_FOLDER)).or_insert_with(|| default.clone());
+        *text = text.replacen(HOST_TABLE, &format!("{HOST_TABLE}{table}"), 1);
+    }
+}
+
 /// Returns whether `text` is a host name or an address, with an optional port.
 pub(super) fn is_host(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::cri::Cri;
-use crate::images::keyring::{Credential, repository};
+use crate::images::keyring::{Credential, full_name, repository};
 
 /// The maximum number of credentials that are remembered as having access to one image name. For any further credentials, the registry is
 /// asked again whether they have access.
@@ -76,9 +76,13 @@ impl Intent<'_> {
         let allowed = records.allow(&mut records.state.lock(), image, &found.id, credential);
         if let Err(error) = allowed {
             tracing::warn!(%error, image, "failed to write image pull record");
-            // Without a record only the intent file keeps others from using the image.
-            std::mem::forget(self);
+            self.keep();
         }
+    }
+
+    /// Leaves the intent file, for an image that may be here without a record. Only that file then keeps others from using it.
+    pub(super) fn keep(self) {
+        std::mem::forget(self);
     }
 }
 
@@ -204,6 +208,21 @@ impl PullRecords {
             tracing::warn!(%error, image, "failed to write image pull record");
         }
         true
+    }
+
+    /// Returns whether every pod may use the image `id` from the repository with this full name.
+    pub(in crate::images) fn is_open(&self, name: &str, id: &str) -> bool {
+        let state = self.state.lock();
+        match state.records.get(id) {
+            Some(record) => record.access.iter().any(|(of, access)| *access == Access::All && full_name(of) == name),
+            None => state.pulling.keys().all(|image| full_name(image) != name),
+        }
+    }
+
+    /// Returns whether the image `id` was pulled with credentials that only certain pods have.
+    pub(in crate::images) fn is_restricted(&self, id: &str) -> bool {
+        let state = self.state.lock();
+        state.records.get(id).is_some_and(|record| record.access.values().any(|access| *access != Access::All))
     }
 
     fn allow(&self, state: &mut State, image: &str, id: &str, credential: Option<&Credential>) -> std::io::Result<()> {

@@ -1,0 +1,118 @@
+//! Pulls an image from the other nodes alone, after the pull from its registry has failed.
+
+use std::sync::Arc;
+
+use k8s_cri::v1::{Image, PodSandboxConfig};
+use tonic::Status;
+
+use super::{Sharing, Wanted};
+use crate::containerd::Api;
+use crate::cri::Cri;
+use crate::images::keyring::{full_name, repository};
+use crate::images::pull::PullRecords;
+
+/// The words with which containerd reports that a registry gave no HTTP response.
+const NO_RESPONSE: &str = "failed to do request";
+
+/// The other nodes, as a pull needs them.
+#[dyn_async::dyn_async]
+pub trait Peers: Send + Sync {
+    fn sharing(&self) -> &Arc<Sharing>;
+
+    /// Asks all of them for a manifest, and returns its digest if one has it.
+    async fn resolve(&self, wanted: &Wanted) -> Option<String>;
+}
+
+/// An image that the other nodes may provide.
+pub(in crate::images) struct Fallback<'a> {
+    peers: &'a dyn Peers,
+    wanted: Wanted,
+}
+
+/// A guard under which the mirror answers for this manifest in place of the registry.
+struct Running<'a>(&'a Sharing, Wanted);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let mut all = self.0.fallbacks.lock();
+        if let Some(at) = all.iter().position(|wanted| *wanted == self.1) {
+            all.swap_remove(at);
+        }
+    }
+}
+
+/// Returns the request for the manifest of `image`, as a pod names it.
+fn manifest_of(image: &str) -> Option<Wanted> {
+    let reference = match image.split_once('@') {
+        Some((_, digest)) => digest,
+        None => image.strip_prefix(repository(image))?.strip_prefix(':')?,
+    };
+    let name = full_name(image);
+    let (registry, repository) = name.split_once('/')?;
+    Wanted::parse(registry, &format!("{repository}/manifests/{reference}"))
+}
+
+impl<'a> Fallback<'a> {
+    /// Returns `None` if `image` is not shared.
+    pub(in crate::images) fn of(image: &str, peers: &'a dyn Peers) -> Option<Self> {
+        let wanted = manifest_of(image).filter(|wanted| peers.sharing().is_shared(&wanted.registry))?;
+        Some(Self { peers, wanted })
+    }
+
+    /// Returns whether a pull has failed because the registry is unreachable. containerd decides that, since only it knows the mirrors and
+    /// proxies on the way.
+    pub(in crate::images) fn is_outage(error: &Status) -> bool {
+        error.message().contains(NO_RESPONSE)
+    }
+
+    /// Returns whether the image is named by its content, so that no peer has to be trusted.
+    pub(in crate::images) fn has_digest(&self) -> bool {
+        self.wanted.digest().is_some()
+    }
+
+    /// Pulls the image without credentials. Returns `None` if no peer has it, or if this node has it only for certain pods.
+    pub(in crate::images) async fn pull(
+        &self,
+        cri: &Cri,
+        records: &PullRecords,
+        sandbox: PodSandboxConfig,
+    ) -> Result<Option<Image>, Status> {
+        let (name, sharing) = (self.wanted.full_name(), self.peers.sharing());
+        let resolved =
+            self.peers.resolve(&self.wanted).await.map(|reference| Wanted { reference, ..self.wanted.clone() });
+        let resolved =
+            resolved.filter(|resolved| resolved.digest().is_some() && (!self.has_digest() || *resolved == self.wanted));
+        let Some(resolved) = resolved else {
+            return Ok(None);
+        };
+        let by_digest = format!("{name}@{}", resolved.reference);
+        sharing.fallbacks.lock().push(resolved.clone());
+        let _running = Running(sharing, resolved);
+        let id = cri.pull_image(&by_digest, None, sandbox).await?;
+        let found = cri.image_status(&id).await?.filter(|found| !records.is_restricted(&found.id));
+        if found.is_some() && !self.has_digest() {
+            Api::new(cri).tag(&by_digest, format!("{name}:{}", self.wanted.reference)).await?;
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_are_asked_for_a_valid_tag_other_than_latest_or_for_a_digest() {
+        let digest = format!("sha256:{}", "0".repeat(64));
+        for (image, expected) in [
+            ("app:1", Some("library/app/manifests/1?ns=docker.io".to_owned())),
+            (&*format!("r:5000/a/b:latest@{digest}"), Some(format!("a/b/manifests/{digest}?ns=r:5000"))),
+            ("app", None),
+            ("app:latest", None),
+            ("r:5000/app", None),
+            ("app:failed to do request", None),
+        ] {
+            assert_eq!(manifest_of(image).map(|wanted| wanted.path_and_query()), expected, "{image}");
+        }
+    }
+}
