@@ -1,33 +1,68 @@
-// Follows the log of one container.
+// Follows the log of one container. A stream that breaks, ends early or falls silent is simply opened again, with the last lines
+// (docs/adr/0171).
 
-import { get, text } from "./api.js";
+import { SILENT, stream } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { card } from "./widgets.js";
 
+// As many as each stream begins with.
 const MAX_LINES = 500;
 const MAX_CHARACTERS = 60_000;
-const BATCH_MS = 100;
+const [BATCH_MS, RETRY_MS] = [100, 2000];
+// deno-lint-ignore no-control-regex
 const COLOURS = /\x1b\[[\d;]*[A-Za-z]/g;
+const TIMESTAMPS = /^\d{4}-\d\d-\d\dT\S+ /gm;
+const GAP = "[Lines may be missing here.]";
 
-let choice, stream;
+let choice, log;
+
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 export function closeLogs() {
-  stream?.abort.abort();
-  stream = null;
+  log?.abort.abort();
+  log = null;
 }
 
-async function read(own, query) {
-  try {
-    const response = await get(`logs?${query}`, own.abort.signal);
-    if (!response.ok) throw await response.json().catch(() => new Error(response.statusText));
-    for await (const chunk of text(response)) {
-      own.text = (own.text + chunk).slice(-MAX_CHARACTERS).replace(COLOURS, "").split("\n").slice(-MAX_LINES).join("\n");
-      redraw();
-      await new Promise((resolve) => setTimeout(resolve, BATCH_MS));
+/** Adds the lines of one stream that `own` lacks. A line is known by its timestamp and text; the order of timestamps is not relied on. */
+async function receive(own, query) {
+  const known = new Set(own.lines);
+  let [isFirst, isJoined] = [true, known.size === 0];
+  for await (const { lines, rest } of stream(`logs?${query}`, own.abort.signal)) {
+    for (const line of lines.map((line) => line.slice(0, MAX_CHARACTERS))) {
+      // The stream may begin in the middle of a long line that is already shown.
+      const isFragment = isFirst && !isJoined && line < own.lines.at(-1);
+      if (known.has(line)) isJoined = true;
+      else if (!isFragment) {
+        own.lines.push(...(isJoined ? [line] : [GAP, line]));
+        [own.rest, isJoined] = ["", true];
+      }
+      isFirst = false;
     }
-    own.end = "End of the log.";
+    // A last line without a newline is shown too, unless it is only the start of a known one.
+    if (rest && !own.lines.some((line) => line.startsWith(rest))) own.rest = rest.slice(0, MAX_CHARACTERS);
+    own.lines = own.lines.slice(-MAX_LINES);
+    [own.note, own.isOpen] = ["", true];
+    redraw();
+    await sleep(BATCH_MS);
+  }
+}
+
+/** `isComplete` says that the container had ended before the stream began, so that its end is the end of the log. */
+async function read(own, query, isComplete) {
+  own.isDue = own.isOpen = false;
+  try {
+    await receive(own, query);
+    if (isComplete) own.note = "End of the log.";
+    else await sleep(RETRY_MS);
+    own.isDue = !isComplete;
   } catch (error) {
-    own.end = error.message;
+    // A container that prints nothing looks like a dead connection, until the next stream opens.
+    if (error !== SILENT || !own.isOpen) {
+      own.note = `${error.message.trim()}\nReconnecting…`;
+      redraw();
+      await sleep(RETRY_MS);
+    }
+    own.isDue = true;
   }
   redraw();
 }
@@ -37,22 +72,30 @@ export function logs(pod) {
     choice = { namespace: pod.namespace, pod: pod.name, container: pod.failing ?? pod.containers[0], previous: false };
   }
   const query = new URLSearchParams(choice);
+  const run = pod.runs.find(({ name }) => name === choice.container);
   // A container that has started since has a new log.
-  const id = [query, pod.uid, pod.restarts, pod.status].join();
-  if (stream?.id !== id) {
+  const id = [query, pod.uid, run?.id].join();
+  if (log?.id !== id) {
     closeLogs();
-    stream = { id, text: "", abort: new AbortController() };
-    read(stream, query);
+    log = { id, lines: [], rest: "", isDue: true, abort: new AbortController() };
   }
+  // Only drawing opens a stream, so none is opened for a pod that is gone.
+  if (log.isDue) read(log, query, choice.previous || !run?.isRunning);
+  if (!log.isPaused) log.text = [...log.lines, log.rest].join("\n").replace(TIMESTAMPS, "").slice(-MAX_CHARACTERS).replace(COLOURS, "");
   const choose = (change) => {
     Object.assign(choice, change);
     redraw();
   };
   const onchange = (event) => choose({ container: event.target.value });
+  const onscroll = (event) => {
+    if (log) log.isPaused = event.target.scrollTop < -1;
+    redraw();
+  };
   const controls = h(
     "div.controls",
     h("select", { "aria-label": "Container", value: choice.container, onchange }, pod.containers.map((name) => h("option", name))),
     h("button", { "aria-pressed": choice.previous, onclick: () => choose({ previous: !choice.previous }) }, "Previous run"),
   );
-  return card("Log", controls, h("div.log", { tabindex: 0, role: "region", "aria-label": "Log" }, h("pre", stream.text, h("em", stream.end))));
+  const text = h("div.log", { tabindex: 0, role: "region", "aria-label": "Log", onscroll }, h("pre", log.text, h("em", log.note)));
+  return card(log.isPaused ? "Log, paused" : "Log", controls, text);
 }

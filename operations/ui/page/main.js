@@ -1,6 +1,6 @@
 // The frame of the page: navigation, keys, theme, and the state of the connection.
 
-import { all, connection, follow, logIn } from "./api.js";
+import { all, confirmed, connection, follow, isLive, logIn } from "./api.js";
 import { h, onRedraw, patch, redraw } from "./dom.js";
 import { closeLogs } from "./logs.js";
 import { pages } from "./tables.js";
@@ -53,19 +53,26 @@ function navigation([path, title, kinds, drawing], at) {
   return h("a", attributes, icon(drawing), title, count > 0 && h("b.badge.warning", { title: "Need attention" }, `${number(count)} !`));
 }
 
+/** The time at which the rows were last known to be current, with its date unless that is today. */
+function lastConfirmed() {
+  if (confirmed.at === null) return null;
+  const time = new Date(confirmed.at);
+  return time.toDateString() === new Date().toDateString() ? time.toLocaleTimeString() : time.toLocaleString();
+}
+
 onRedraw(() => {
-  const [cluster] = all("Cluster");
-  const trouble = connection === "offline" ? "“xebec ui” does not respond" : cluster?.why && `The API does not respond: ${cluster.why}`;
+  const [[cluster], since] = [all("Cluster"), lastConfirmed()];
+  const trouble = !isLive() && (connection === "offline" ? "“xebec ui” does not respond" : confirmed.why);
   patch(nav, SECTIONS.map(navigation));
   patch(footer, [
-    connection === "live" && !trouble ? h("span.badge.ok", "Live · read-only") : h("span.badge.idle", "Not connected"),
+    isLive() ? h("span.badge.ok", "Live · read-only") : h("span.badge.warning", since ? `As of ${since}` : "Not live"),
     h("button", { "aria-label": "Switch between light and dark", onclick: toggleTheme }, icon(MOON)),
     h("small", [cluster?.name, cluster?.version].join("\n")),
   ]);
   patch(main, [
-    h("p.banner.error", { role: "alert" }, trouble && `${trouble}. This is the last known state.`),
+    h("p.banner.error", { role: "alert" }, trouble && `${trouble}. ${since ? `This is the state as of ${since}.` : "This may be out of date."}`),
     h("p.banner.warning", { role: "status" }, cluster?.warning),
-    h("p.banner.idle", cluster?.scope && `Only the namespace ${cluster.scope} is shown.`),
+    h("p.banner.idle", cluster?.scope && `Only the namespace ${cluster.scope} is shown. “xebec ui -n NAME” shows another.`),
     content(currentPath()),
   ]);
   document.title = [main.querySelector("h1")?.textContent, "Xebec"].filter(Boolean).join(" · ");
@@ -76,7 +83,7 @@ addEventListener("hashchange", () => {
   closeLogs();
   closeTimeline();
   pages.clear();
-  filter.text = "";
+  filter.text = history.state?.text ?? "";
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
   redraw();
@@ -93,6 +100,8 @@ addEventListener("keydown", (event) => {
 
 root.style.colorScheme = localStorage.theme ?? "";
 redraw();
+// “Live” ends also while nothing arrives.
+setInterval(redraw, 1000);
 await logIn();
 follow();
 document.addEventListener("visibilitychange", () => {

@@ -9,6 +9,7 @@ const PAGE_ROWS = 40;
 const why = (row) => row.why && h("p.why", row.why);
 
 const text = (heading, field) => ({ heading, cell: (row) => row[field] });
+const name = (heading, field) => ({ heading, cell: (row) => lines([row[field]]), order: (row) => row[field] });
 const texts = (heading, field) => ({ heading, cell: (row) => lines(row[field]), order: (row) => row[field][0] });
 const size = (heading) => ({ heading, cell: (row) => bytes(row.bytes), order: (row) => row.bytes });
 const time = (heading, field, suffix) => ({ heading, cell: (row) => age(row[field], suffix), order: (row) => -Date.parse(row[field]) || 0 });
@@ -19,13 +20,13 @@ const onPhone = (column) => ({ ...column, isOnPhone: true });
 // A column is sorted by its `order`, or else by its cell. A phone shows the first two columns, and those that ask for it.
 const NAME = { heading: "Name", cell: (row) => [link(row.key), why(row)], order: (row) => row.name };
 const STATUS = status("Status");
-const NAMESPACE = onPhone(text("Namespace", "namespace"));
+const NAMESPACE = onPhone(name("Namespace", "namespace"));
 const KIND = text("Kind", "kind");
 const READY = { ...text("Ready", "ready"), order: (row) => parseInt(row.ready) || 0 };
 const VERSION = text("Version", "version");
 const ADDRESS = text("Address", "address");
 const EXTERNAL = onPhone(texts("External address", "external"));
-const CLASS = text("Class", "class");
+const CLASS = name("Class", "class");
 const AGE = time("Age", "created");
 const NODE = { heading: "Node", cell: (row) => link(`Node//${row.node}`), order: (row) => row.node };
 

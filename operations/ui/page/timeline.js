@@ -115,11 +115,13 @@ export function historyPage(path) {
   const scope = { namespace: chosen || only || "", resource, name };
   const found = changes({ ...scope, before: cursors.at(-1), limit: PER_PAGE });
   const subject = [name && `${resource}/${name}`, scope.namespace && `namespace ${scope.namespace}`].filter(Boolean).join(" in ");
+  // A second click may come before the next page is drawn.
+  const page = cursors.length;
   const pager = h(
     "div.pager",
-    h("span", `Page ${cursors.length + 1}`),
-    button("Newer", { "aria-disabled": cursors.length === 0 }, () => cursors.pop()),
-    button("Older", { "aria-disabled": !found.more }, () => cursors.push(found.items.at(-1)?.id)),
+    h("span", `Page ${page + 1}`),
+    button("Newer", { "aria-disabled": page === 0 }, () => cursors.splice(page - 1)),
+    button("Older", { "aria-disabled": !found.more }, () => (cursors[page] = found.items.at(-1)?.id)),
   );
   return [
     heading("History", `Changes of ${subject || "the cluster"}`, !only && chooseNamespace(scope.namespace, found.items)),

@@ -8,7 +8,7 @@ const MAX_AGE_MS = 10_000;
 let last = {};
 
 async function load(pod, entry) {
-  const response = await get(`usage?${new URLSearchParams({ namespace: pod.namespace, pod: pod.name })}`);
+  const response = await get(`usage?${new URLSearchParams({ namespace: pod.namespace, pod: pod.name })}`, AbortSignal.timeout(MAX_AGE_MS));
   entry.usage = await response.json();
   redraw();
 }

@@ -9,6 +9,7 @@ import { usageOf } from "./usage.js";
 import { age, badge, bytes, card, empty, heading, href, lines, link, meter, needsAttention, notices, number, plural, pluralOf } from "./widgets.js";
 
 const WORKLOADS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"];
+const PLACES = ["error", "warning", "replaced"];
 // How many the overview shows.
 const [PROBLEMS, NODES, PODS_OF_NODE, EVENTS] = [5, 6, 60, 4];
 const TITLES = { PersistentVolumeClaim: "Claims", PersistentVolume: "Volumes" };
@@ -26,10 +27,11 @@ export function rowsOf(kind) {
   return kind === "Workload" ? WORKLOADS.flatMap(all).sort(worstFirst) : all(kind);
 }
 
-/** A pod of a workload is left out: the workload names its cause. */
+/** The cluster's own problems, and then those to which `xebec ui` has given a place. */
 function allProblems() {
-  const kinds = ["Master", "Redundancy", "Settings", "Certificate", "Node", "Workload", "Pod", "Service", "Ingress"];
-  return kinds.flatMap(rowsOf).filter((row) => needsAttention(row) && !(row.kind === "Pod" && WORKLOADS.includes(find(row.owner)?.kind)));
+  const own = ["Master", "Redundancy", "Settings", "Certificate", "Node"].flatMap(rowsOf).filter(needsAttention);
+  const listed = [...WORKLOADS, "Pod", "PersistentVolumeClaim", "Service", "Ingress"].flatMap(all).filter((row) => row.place);
+  return [...own, ...PLACES.flatMap((place) => listed.filter((row) => row.place === place))];
 }
 
 export const attention = () => [heading("Needs attention"), h("section.card", table("Problem", allProblems()))];
@@ -112,10 +114,12 @@ function busiest(nodes) {
 
 function nodeTile(node, pods) {
   const own = pods.filter((pod) => pod.node === node.name && pod.level !== "idle");
+  // Of one namespace's pods, the number would pass for the node's.
+  const count = !all("Cluster")[0]?.scope && h("small", plural(own.length, "pod"));
   return h(
     "a.node",
     { href: href(node.key), "data-key": node.key },
-    h("header", h("span.name", node.name), node.level === "ok" ? h("small", plural(own.length, "pod")) : badge(node)),
+    h("header", h("span.name", node.name), node.level === "ok" ? count : badge(node)),
     h("div.pods", own.slice(0, PODS_OF_NODE).map((pod) => h(`i.${pod.level}`, { title: `${pod.name}: ${pod.status}` }))),
     meter("CPU", node.cpuUsed, node.cpu),
     meter("Memory", node.memoryUsed, node.memory),
@@ -128,7 +132,7 @@ function controlPlane(masters) {
   const member = (master) => h(
     `li.${master.level}`,
     h("div", link(master.key), " ", h("small", master.revision && `revision ${number(master.revision)}`)),
-    h(master.status.endsWith("leader") ? "span.badge.used" : "span.badge.idle", master.status),
+    master.level === "error" ? badge(master) : h(master.status.endsWith("leader") ? "span.badge.used" : "span.badge.idle", master.status),
   );
   return [
     h("ul.items", masters.map(member)),
@@ -156,6 +160,8 @@ export function list(title, kinds) {
     value: filter[field],
     oninput(event) {
       filter[field] = event.target.value;
+      // For the way back to this list.
+      history.replaceState({ text: filter.text }, "");
       pages.clear();
       redraw();
     },

@@ -9,7 +9,7 @@ const NUMBER = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 export const number = (value) => NUMBER.format(value);
 export const plural = (count, word) => `${number(count)} ${word}${count === 1 ? "" : "s"}`;
 export const pluralOf = (kind) => kind + (kind.endsWith("s") ? "es" : "s");
-export const lines = (texts) => texts?.length > 0 && h("div.lines", texts.join("\n"));
+export const lines = (texts) => texts?.some(Boolean) && h("div.lines", texts.join("\n"));
 export const needsAttention = (row) => row.level === "error" || row.level === "warning";
 
 export function bytes(value) {

@@ -38,11 +38,12 @@ pub static WORKLOADS: [Kind; 5] = [
     kind("CronJob", "batch/v1", "cronjobs", workload::cron_job),
 ];
 /// The kinds whose objects can explain why a workload fails.
-pub static CAUSES: [Kind; 4] = [
+pub static CAUSES: [Kind; 5] = [
     kind("Pod", "v1", "pods", pod::describe),
     kind("Event", "v1", "events", event),
     kind("PersistentVolumeClaim", "v1", "persistentvolumeclaims", volume),
     kind("Node", "v1", "nodes", node::describe).cluster_scoped(),
+    kind("StorageClass", "storage.k8s.io/v1", "storageclasses", storage_class).cluster_scoped(),
 ];
 pub static NETWORK: [Kind; 3] = [
     kind("Service", "v1", "services", network::service),
@@ -127,6 +128,10 @@ fn namespace(row: Row, namespace: &Value) -> Row {
     } else {
         row
     }
+}
+
+fn storage_class(row: Row, class: &Value) -> Row {
+    row.with("binding", class.text(&["volumeBindingMode"]))
 }
 
 /// Fills in the row of a PersistentVolumeClaim or a PersistentVolume.

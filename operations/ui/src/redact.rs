@@ -1,4 +1,4 @@
-//! Removes credentials from text that will be shared with third parties. It does no I/O.
+//! Removes credentials from text that is displayed, or shared with third parties. It does no I/O.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -7,13 +7,10 @@ use aho_corasick::AhoCorasick;
 use regex::Regex;
 
 /// The regular expressions that match text to redact. The capture groups `keep` and `cause` are kept, and the rest of a match is removed.
-const PATTERNS: [&str; 14] = [
+const PATTERNS: [&str; 12] = [
     // Commands and variables, as runc, crun, containerd and the hooks of version 0.3 quote them. `$(VAR)` is expanded there.
     r#"(?<keep>\bexec: )\\*".*?(?<cause>: (executable file not found in \$PATH|no such file or directory|permission denied)|(?m:$))"#,
     r#"(?<keep>executable file |command timed out: |\bcommand |invalid environment variable:? )[\\"'`\[].*"#,
-    // A part of an object that the API rejected. Policies and webhooks quote it in words of their own.
-    r"(?<keep> denied (the )?request: ).+",
-    r"(?<keep>Invalid value: )[{\[].*",
     r#"(?<keep>https?://[^\s"?]+\?)[^\s"]+"#,
     r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----(.*?-----END [A-Z ]*-----|[A-Za-z0-9+/=\s]*)",
     // PEM in base64, JSON Web Tokens, AWS' key ids.
@@ -25,12 +22,25 @@ const PATTERNS: [&str; 14] = [
     r"(?<keep>://)[^/\s]+@",
     r"(?i)(?<keep>\b(bearer|basic) +)[\w.~+/=-]{8,}",
     r"(?i)(?<keep>[?&](x-amz-)?sig(nature)?=)[^&\s]+",
-    r#"(?i)(?<keep>NAME\\?["']? *[:=] *)VALUE"#,
+    r#"(?i)(?<keep>NAME(\\?["'] *[:=]| *=) *)VALUE"#,
     r"(?i)(?<keep>--[\w-]*NAME +)VALUE",
+];
+/// The further patterns for text that is shared with third parties. They would erase the cause from many a message.
+const SHARED_PATTERNS: [&str; 3] = [
+    // A part of an object that the API rejected. Policies and webhooks quote it in words of their own.
+    r"(?<keep> denied (the )?request: ).+",
+    r"(?<keep>Invalid value: )[{\[].*",
+    r"(?i)(?<keep>NAME\\? *[:=] *)VALUE",
 ];
 const NAME: &str = "(token|secret|password|passwd|passphrase|credentials?|(api|access|secret|private)[-_]?key)";
 const VALUE: &str = r#"(\\".*?\\"|"(\\.|[^"\\\n])*"|'[^'\n]*'|\S+)"#;
 const REDACTED: &str = "[redacted]";
+
+/// [`PATTERNS`], followed by [`SHARED_PATTERNS`].
+static COMPILED: LazyLock<Vec<Regex>> = LazyLock::new(|| {
+    let compile = |pattern: &&str| Regex::new(&pattern.replace("NAME", NAME).replace("VALUE", VALUE));
+    PATTERNS.iter().chain(&SHARED_PATTERNS).map(|pattern| compile(pattern).expect("the patterns are valid")).collect()
+});
 
 /// Values that are known to be confidential, whatever they look like.
 pub struct KnownSecrets(AhoCorasick);
@@ -49,25 +59,24 @@ impl KnownSecrets {
     /// Returns `text` with the known secret values redacted. Anything else that looks like a credential is redacted too, as [`redact`]
     /// does.
     pub fn remove_from(&self, text: &str) -> String {
-        without(text, self.0.find_overlapping_iter(text).map(|found| found.range()).collect())
+        without(text, &COMPILED, self.0.find_overlapping_iter(text).map(|found| found.range()).collect())
     }
 }
 
 /// Returns `text` without anything that looks like a credential, and without quoted commands.
 pub fn redact(text: &str) -> String {
-    without(text, Vec::new())
+    without(text, &COMPILED, Vec::new())
 }
 
-/// Returns `text` with the `secrets` ranges and all matches of the patterns redacted. All matches are found before any is replaced, because
+/// Redacts a message that the page or `xebec status` shows to the user. Unlike [`redact`], it keeps the reason of a denial.
+pub fn redact_for_display(message: &str) -> String {
+    without(message, &COMPILED[..PATTERNS.len()], Vec::new())
+}
+
+/// Returns `text` with the `secrets` ranges and all matches of `patterns` redacted. All matches are found before any is replaced, because
 /// one replacement could hide part of another secret from the search.
-fn without(text: &str, mut secrets: Vec<Range<usize>>) -> String {
-    static COMPILED: LazyLock<[Regex; PATTERNS.len()]> = LazyLock::new(|| {
-        PATTERNS.map(|pattern| {
-            let pattern = Regex::new(&pattern.replace("NAME", NAME).replace("VALUE", VALUE));
-            pattern.expect("the patterns are valid")
-        })
-    });
-    for found in COMPILED.iter().flat_map(|pattern| pattern.captures_iter(text)) {
+fn without(text: &str, patterns: &[Regex], mut secrets: Vec<Range<usize>>) -> String {
+    for found in patterns.iter().flat_map(|pattern| pattern.captures_iter(text)) {
         let length = |group| found.name(group).map_or(0, |group| group.len());
         secrets.extend(found.get(0).map(|all| all.start() + length("keep")..all.end() - length("cause")));
     }
@@ -112,5 +121,20 @@ mod tests {
         }
         let harmless = r#"secret "db" not found at https://10.0.0.1:6443, image app@sha256:ab, token expired"#;
         assert_eq!(redact(harmless), harmless);
+    }
+
+    #[test]
+    fn displayed_message_loses_its_secrets_and_keeps_its_cause() {
+        let quoted =
+            r#"exec: "/app --db-password=hunter2": stat /app --db-password=hunter2: no such file or directory"#;
+        assert_eq!(redact_for_display(quoted), "exec: [redacted] no such file or directory");
+        assert_eq!(redact_for_display(r#"token=a {"secret": "b"}"#), r#"token=[redacted] {"secret": [redacted]}"#);
+        for cause in [
+            "failed to fetch oauth token: unexpected status 401",
+            r#"admission webhook "a" denied the request: images need a digest"#,
+            r#"spec.selector: Invalid value: {"app":"a"}: field is immutable"#,
+        ] {
+            assert_eq!(redact_for_display(cause), cause);
+        }
     }
 }

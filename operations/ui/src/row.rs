@@ -21,6 +21,22 @@ pub enum Level {
     Error,
 }
 
+/// The place of a row in the list of what needs attention, from first to last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Place {
+    Error,
+    Warning,
+    /// A pod or a Job that has failed, and whose owner has gone on without it.
+    Replaced,
+}
+
+impl From<Level> for Place {
+    fn from(level: Level) -> Self {
+        if level == Level::Error { Self::Error } else { Self::Warning }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Row {
     pub kind: &'static str,
@@ -34,6 +50,10 @@ pub struct Row {
     /// The key (`KIND/NAMESPACE/NAME`) of the object under which the UI groups this table row. For a pod that is its workload, and for an
     /// Event it is the object that the Event is about.
     pub owner: String,
+    /// Where the page and `xebec status` list a problem of the cluster's users. It is `None` if the row has none, or if another row
+    /// reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub place: Option<Place>,
     /// The fields of a UI table row that depend on the kind of the object that it shows.
     #[serde(flatten)]
     pub fields: Map<String, Value>,
@@ -74,6 +94,19 @@ impl Row {
 
     pub(crate) fn needs_attention(&self) -> bool {
         self.level >= Level::Warning
+    }
+
+    /// Returns whether this is a pod or a Job that has succeeded or failed for good.
+    pub(crate) fn has_finished(&self) -> bool {
+        match self.kind {
+            "Job" => matches!(&*self.status, "Complete" | "Failed"),
+            _ => matches!(self.text("phase"), "Succeeded" | "Failed"),
+        }
+    }
+
+    /// Gives the row a place among the problems if it needs attention.
+    pub(crate) fn listed(self) -> Self {
+        Self { place: self.needs_attention().then_some(self.level.into()), ..self }
     }
 
     pub(crate) fn entry(self) -> (Arc<str>, Arc<Self>) {

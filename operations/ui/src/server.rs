@@ -16,13 +16,14 @@ use futures::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::access::{self, Access};
 use crate::history;
 use crate::kinds::pod_usage;
+use crate::live::View;
 use crate::row::{Row, Rows};
 use crate::sources::{self, Sources};
 
@@ -59,7 +60,7 @@ const LOG_LINES: usize = 500;
 struct Server {
     access: Access,
     client: watch::Receiver<kube::Client>,
-    view: watch::Receiver<Arc<Rows>>,
+    view: watch::Receiver<Arc<View>>,
     on_token: Box<dyn Fn(&str) + Send + Sync>,
 }
 
@@ -115,15 +116,17 @@ async fn session(State(server): State<Arc<Server>>, headers: HeaderMap) -> Resul
     Ok(session)
 }
 
-/// Streams all rows of the web page's tables to the browser, and then the changes to them. A slow reader skips intermediate states, so
-/// nothing queues up for it.
+/// Streams all rows of the web page's tables to the browser, and then the changes to them. Each batch ends with a heartbeat, which tells
+/// how long ago the rows were known to be current. A slow reader skips intermediate states, so nothing queues up for it.
 async fn rows(State(server): State<Arc<Server>>) -> Body {
     let mut view = server.view.clone();
     view.mark_changed();
-    let changes = stream::unfold((view, Arc::<Rows>::default()), |(mut view, sent)| async move {
+    let changes = stream::unfold((view, Arc::<View>::default()), |(mut view, sent)| async move {
         view.changed().await.ok()?;
         let now = view.borrow_and_update().clone();
-        Some((difference(&sent, &now), (view, now)))
+        let age = now.confirmed.map(|confirmed| confirmed.elapsed().as_secs_f64());
+        let heartbeat = json!({"ageSeconds": age, "why": now.why});
+        Some((format!("{}{heartbeat}\n", difference(&sent.rows, &now.rows)), (view, now)))
     });
     Body::from_stream(changes.map(Ok::<_, Infallible>))
 }
@@ -132,14 +135,12 @@ async fn rows(State(server): State<Arc<Server>>) -> Body {
 #[derive(Serialize)]
 struct Change<'a>(&'a str, Option<&'a Row>);
 
-/// Encodes the rows that were added, changed or removed between `sent` and `now`. Each line of the result is a JSON array of changes, and a
-/// line with an empty array marks the end.
+/// Encodes the rows that were added, changed or removed between `sent` and `now`. Each line of the result is a JSON array of changes.
 fn difference(sent: &Rows, now: &Rows) -> String {
     let changed = now.iter().filter(|(key, row)| sent.get(*key) != Some(*row)).map(|(key, row)| Change(key, Some(row)));
     let gone = sent.keys().filter(|key| !now.contains_key(*key)).map(|key| Change(key, None));
     let changes: Vec<_> = changed.chain(gone).collect();
-    let lines = changes.chunks(ROWS_PER_LINE).chain([&[][..]]);
-    lines.map(|line| serde_json::to_string(line).expect("rows are JSON") + "\n").collect()
+    changes.chunks(ROWS_PER_LINE).map(|line| serde_json::to_string(line).expect("rows are JSON") + "\n").collect()
 }
 
 #[derive(Deserialize)]
@@ -156,7 +157,7 @@ async fn logs(
 ) -> Result<Response, (StatusCode, String)> {
     let Container { namespace, pod, container, previous } = wanted;
     let are_names = [&namespace, &pod, &container].iter().all(|name| dns_subdomain_errors(name).is_empty());
-    let query = format!("container={container}&previous={previous}&follow=true&tailLines={LOG_LINES}");
+    let query = format!("container={container}&previous={previous}&follow=true&timestamps=true&tailLines={LOG_LINES}");
     let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?{query}");
     relay(&server, are_names.then_some(path)).await
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_machinery::Timestamp;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use kube::api::{ApiResource, DynamicObject, ListParams};
@@ -17,12 +18,18 @@ use tokio::time::{sleep, timeout};
 
 use crate::confidential::Confidential;
 use crate::kinds::{self, CAUSES, Kind, NAMESPACES, NETWORK, NODE_METRICS, POLICIES, WORKLOADS};
+use crate::live::{self, Probe, View};
+use crate::redact::redact_for_display;
 use crate::row::{Level, Row, Rows};
 use crate::view;
 
 /// How long changes to table rows are batched before they are sent to the web UI's page.
 const BATCH: Duration = Duration::from_millis(400);
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long one watch request lasts before it is resumed by another. That reveals a revoked permission, and a dead connection beside which
+/// the probes pass, as they may behind a load balancer.
+const WATCH_SECONDS: u32 = 10;
 const RETRY: Duration = Duration::from_secs(3);
 const RETRY_FORBIDDEN: Duration = Duration::from_secs(60);
 /// The number of objects in one page of a list request.
@@ -38,6 +45,7 @@ pub struct Sources {
     namespace: Option<String>,
     /// The UI's table rows, grouped by their source: a kind of API object, or `masters` for the status of the masters.
     rows: Mutex<BTreeMap<&'static str, Rows>>,
+    probe: Mutex<Probe>,
     changed: Notify,
 }
 
@@ -59,10 +67,10 @@ pub fn message(error: &kube::Error) -> String {
 
 fn notice(kind: &Kind, error: &kube::Error) -> Row {
     let notice = Row::new("Notice", kind.name).why(message(error));
-    if is_forbidden(error) {
-        notice.status(Level::Idle, "Forbidden")
-    } else {
-        notice.status(Level::Error, "Unavailable")
+    match error {
+        _ if is_forbidden(error) => notice.status(Level::Idle, "Forbidden"),
+        kube::Error::Api(status) if status.code == 404 => notice.status(Level::Idle, "Not served"),
+        _ => notice.status(Level::Error, "Unavailable"),
     }
 }
 
@@ -70,6 +78,11 @@ fn row(kind: &Kind, object: &mut DynamicObject) -> Row {
     object.metadata.managed_fields = None;
     object.data["metadata"] = json!(object.metadata);
     kind.row(&object.data)
+}
+
+/// Redacts a row for display. The report does not use this, because it finds secrets best in whole messages.
+fn redacted(row: Row) -> Row {
+    Row { why: redact_for_display(&row.why), ..row }
 }
 
 impl Sources {
@@ -81,6 +94,7 @@ impl Sources {
             confidential: Mutex::default(),
             namespace,
             rows: Mutex::default(),
+            probe: Mutex::new(Err(String::new())),
             changed: Notify::new(),
         };
         let [pods, ..] = &CAUSES;
@@ -125,7 +139,7 @@ impl Sources {
 
     fn view(&self) -> Rows {
         let all = self.rows.lock().values().flatten().map(|(key, row)| (key.clone(), row.clone())).collect();
-        view::join(&all)
+        view::join(&all, Timestamp::now())
     }
 
     fn api(&self, kind: &Kind, namespace: Option<&str>) -> Api<DynamicObject> {
@@ -187,37 +201,29 @@ impl Sources {
         values
     }
 
-    /// Returns the web UI's rows that need attention, the most severe first. Only the rows of workloads, Services, Ingresses, Namespaces
-    /// and pods without a workload are included.
+    /// Returns the problems of the cluster's users as the page lists them, and the Namespaces whose deletion is stuck.
     pub fn failing(&self) -> Vec<Arc<Row>> {
-        let all = self.view();
-        let is_shown = |row: &Row| match row.kind {
-            "Pod" => !all.get(&*row.owner).is_some_and(|owner| kinds::is_workload(owner)),
-            "Service" | "Ingress" | "Namespace" => true,
-            _ => kinds::is_workload(row),
-        };
-        let mut rows: Vec<_> = all.values().filter(|row| row.needs_attention() && is_shown(row)).cloned().collect();
-        rows.sort_by_key(|row| std::cmp::Reverse(row.level));
-        rows
+        let mut rows = Vec::from_iter(self.view().into_values().filter(|row| row.place.is_some()));
+        rows.sort_by_key(|row| row.place);
+        rows.into_iter().map(|row| Arc::new(redacted(Arc::unwrap_or_clone(row)))).collect()
     }
 
-    /// Loads from the API the objects from which [`Self::failing`] finds failing workloads, Services and Ingresses. The Events and
-    /// PersistentVolumeClaims that explain a failure are loaded only for the namespaces of the first `explained` failing objects. The call
-    /// may be cancelled.
+    /// Loads from the API the objects from which [`Self::failing`] finds the problems. The Events that explain them are loaded only for the
+    /// namespaces of the first `explained` problems. The call may be cancelled.
     pub async fn read_failing(&self, explained: usize) {
-        let ([pods, causes @ ..], [services, slices, ingresses]) = (&CAUSES, &NETWORK);
+        let ([pods, events, claims, nodes, classes], [services, slices, ingresses]) = (&CAUSES, &NETWORK);
         // Each kind follows those whose absence would make it look broken.
-        self.load(WORKLOADS.iter().chain([slices]), self.namespace()).await;
-        self.load([pods, services].into_iter(), self.namespace()).await;
+        self.load(WORKLOADS.iter().chain([slices, nodes, classes]), self.namespace()).await;
+        self.load([pods, services, claims].into_iter(), self.namespace()).await;
         self.load([ingresses, &NAMESPACES].into_iter(), self.namespace()).await;
         let namespaces: BTreeSet<_> = self.failing().iter().take(explained).map(|row| row.namespace.clone()).collect();
-        for (at, namespace) in namespaces.iter().filter(|namespace| !namespace.is_empty()).enumerate() {
-            self.load(causes.iter().filter(|kind| kind.is_namespaced || at == 0), Some(namespace)).await;
+        for namespace in namespaces.iter().filter(|namespace| !namespace.is_empty()) {
+            self.load([events].into_iter(), Some(namespace)).await;
         }
     }
 
-    /// Watches the API, and publishes the UI's table rows to `view` whenever they change. It never returns.
-    pub(crate) async fn follow(&self, view: watch::Sender<Arc<Rows>>) {
+    /// Watches the API, and publishes the UI's table rows to `view` whenever they change, and after each probe. It never returns.
+    pub(crate) async fn follow(&self, view: watch::Sender<Arc<View>>) {
         let metrics = async {
             loop {
                 self.set(NODE_METRICS.name, self.list(&NODE_METRICS, None).await);
@@ -227,7 +233,8 @@ impl Sources {
         let publish = async {
             loop {
                 self.changed.notified().await;
-                view.send_replace(Arc::new(self.view()));
+                let next = view.borrow().next(self.view(), self.probe.lock().clone());
+                view.send_replace(Arc::new(next));
                 sleep(BATCH).await;
             }
         };
@@ -237,41 +244,64 @@ impl Sources {
                 tokio::select! {
                     _ = join_all(kinds::watched().map(|kind| self.keep_watching(kind))) => {}
                     _ = switches.changed() => {}
+                    () = self.probe_until_recovery() => {}
                 }
             }
         };
         futures::future::join3(watches, metrics, publish).await;
     }
 
-    /// Keeps the UI's rows for `kind` up to date, forever. A failed watch is shown as a `Notice` row. It is followed by a new list instead
-    /// of being resumed, because only a complete list removes that row.
+    /// Probes the master, and returns when it passes after an outage. The watches must then start again, because they may have died
+    /// silently. A single failure is not taken for an outage, so that a busy master gets no lists on top.
+    async fn probe_until_recovery(&self) {
+        let mut failures = 0_u32;
+        loop {
+            let next = sleep(PROBE_INTERVAL);
+            let probe = live::probe(&self.client()).await;
+            failures = match probe {
+                Ok(_) if failures > 1 => return,
+                Ok(_) => 0,
+                Err(_) => failures + 1,
+            };
+            *self.probe.lock() = probe;
+            self.changed.notify_one();
+            next.await;
+        }
+    }
+
+    /// Keeps the UI's rows for `kind` up to date, forever. While there is no watch, a `Notice` row says so. A failed watch is followed by
+    /// a new list instead of being resumed, because only a complete list removes that row.
     async fn keep_watching(&self, kind: &Kind) {
         use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
-        self.insert(kind.name, [Row::new("Notice", kind.name).status(Level::Idle, "Loading")]);
+        let loading = || Row::new("Notice", kind.name).status(Level::Idle, "Loading");
+        self.insert(kind.name, [loading()]);
         loop {
-            let mut wait = RETRY;
-            if let Err(InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) = self.watch(kind).await
-            {
-                self.insert(kind.name, [notice(kind, &error)]);
-                if is_forbidden(&error) {
-                    wait = RETRY_FORBIDDEN;
-                }
+            let notice = match self.watch(kind).await {
+                Err(InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) => notice(kind, &error),
+                _ => loading(),
+            };
+            if notice.status == "Forbidden" {
+                self.set(kind.name, vec![notice]);
+                sleep(RETRY_FORBIDDEN).await;
+            } else {
+                self.insert(kind.name, [notice]);
+                sleep(RETRY).await;
             }
-            sleep(wait).await;
         }
     }
 
     /// Lists and watches the objects of `kind`, and keeps their UI table rows up to date. The previous rows are kept until the list is
     /// complete.
     async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
-        let mut events = watcher::watcher(self.api(kind, self.namespace()), watcher::Config::default()).boxed();
+        let config = watcher::Config::default().timeout(WATCH_SECONDS);
+        let mut events = watcher::watcher(self.api(kind, self.namespace()), config).boxed();
         let mut listed = Vec::new();
         while let Some(event) = events.try_next().await? {
             match event {
                 Event::Init => listed.clear(),
-                Event::InitApply(mut object) => listed.push(row(kind, &mut object)),
+                Event::InitApply(mut object) => listed.push(redacted(row(kind, &mut object))),
                 Event::InitDone => self.set(kind.name, std::mem::take(&mut listed)),
-                Event::Apply(mut object) => self.insert(kind.name, [row(kind, &mut object)]),
+                Event::Apply(mut object) => self.insert(kind.name, [redacted(row(kind, &mut object))]),
                 Event::Delete(mut object) => {
                     self.change(kind.name, |rows| drop(rows.remove(&*row(kind, &mut object).key())))
                 }

@@ -4,11 +4,12 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use tests::{Cluster, binary, contains, eventually, python, repository, run, token, xebec};
+use anyhow::{Context, Result, ensure};
+use tests::{Cluster, binary, contains, eventually, example_images, kubectls, python, repository, run, token, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-const CAUSES: [&str; 6] = [
+const CAUSES: [&str; 7] = [
+    "no such file or directory",
     "exited with code 4",
     "no running pod matches its selector app=misspelled",
     "its Service back does not exist",
@@ -34,6 +35,20 @@ fn web_page_shows_who_changed_what() -> Result<()> {
 }
 
 #[test]
+fn web_page_is_live_only_while_it_knows_and_its_log_outlasts_failures() -> Result<()> {
+    let mut python = python("tests/tests/system/ui/outages.py", Some("playwright"))?;
+    let kubectl = kubectls().pop().context("no kubectl: run scripts/setup-tests.sh")?;
+    python.env("XEBEC", binary()?).env("KUBECTL", kubectl).env("IMAGES", example_images()?);
+    print!("{}", run(&mut python, "")?.ok()?);
+    Ok(())
+}
+
+#[test]
+fn web_page_shows_long_names_and_their_causes_at_every_width() -> Result<()> {
+    in_browser("layout.py", &Cluster::control_plane()?)
+}
+
+#[test]
 fn web_ui_and_the_report_and_status_commands_explain_why_workloads_do_not_run() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&["--etcd-snapshot-schedule-cron=@every 10s"])?;
     let (kubectl, kubeconfig) = (cluster.kubectl()?, cluster.kubeconfig());
@@ -46,7 +61,8 @@ fn web_ui_and_the_report_and_status_commands_explain_why_workloads_do_not_run() 
             Ok(printed)
         })
     };
-    explains(&["status"], &[])?;
+    let status = explains(&["status"], &[])?;
+    ensure!(!status.contains("hunter2"), "a variable's value is in {status}");
     in_browser("page.py", &cluster)?;
 
     let server = |file: &str| fs::read_to_string(cluster.data_dir().join("server").join(file));

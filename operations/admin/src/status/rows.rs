@@ -70,8 +70,9 @@ fn of_master(master: &Master) -> Vec<Row> {
         _ => Level::Error,
     };
     let name = if member.name.is_empty() { &member.id } else { &member.name };
+    let role = if master.is_up() { member.role().to_owned() } else { format!("{}, down", member.role()) };
     let row = Row::new("Master", name)
-        .status(level, member.role())
+        .status(level, role)
         .why(problems.join("\n"))
         .with("address", member.api_url.clone())
         .with("version", member.version.clone());

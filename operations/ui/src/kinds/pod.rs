@@ -10,9 +10,18 @@ pub fn describe(row: Row, pod: &Value) -> Row {
     // The columns of `kubectl get pods`: name, ready, status, and more.
     let cells = (pod_columns().cells)(pod, Timestamp::UNIX_EPOCH);
     let (level, why) = diagnose(pod);
-    let containers = ["containers", "initContainers"].into_iter().flat_map(|list| pod.list(&["spec", list]));
-    let volumes = pod.list(&["spec", "volumes"]).iter();
-    let claims = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+    let lists = ["containers", "initContainers", "ephemeralContainers"];
+    let containers = lists.into_iter().flat_map(|list| pod.list(&["spec", list]));
+    // The page opens the log of the first.
+    let mut names = Vec::from_iter(containers.clone().map(|container| container.text(&["name"])));
+    names.sort_by_key(|&name| Some(name) != pod.annotation("kubectl.kubernetes.io/default-container"));
+    let claims = pod.list(&["spec", "volumes"]).iter().filter_map(|volume| match volume.map(&["ephemeral"]) {
+        Some(_) => Some(format!("{}-{}", pod.name(), volume.text(&["name"]))),
+        None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
+    });
+    let runs = statuses(pod).chain(pod.list(&["status", "ephemeralContainerStatuses"])).map(|status| {
+        json!({"name": status["name"], "id": status["containerID"], "isRunning": status["state"]["running"].is_object()})
+    });
     let failing = statuses(pod).find(|container| failure(container).is_some());
     row.status(level, cells[2].as_str().unwrap_or_default())
         .why(why)
@@ -20,12 +29,14 @@ pub fn describe(row: Row, pod: &Value) -> Row {
         .with("restarts", statuses(pod).filter_map(|container| container.number(&["restartCount"])).sum::<i64>())
         .with("node", pod.text(&["spec", "nodeName"]))
         .with("address", pod.text(&["status", "podIP"]))
-        .with("images", Value::from_iter(containers.clone().map(|container| container.text(&["image"]))))
+        .with("images", Value::from_iter(containers.map(|container| container.text(&["image"]))))
         .with("requests", resources(pod, "requests"))
         .with("limits", resources(pod, "limits"))
-        .with("containers", Value::from_iter(containers.map(|container| container.text(&["name"]))))
+        .with("containers", names)
+        .with("runs", Value::from_iter(runs))
         .with("failing", failing.map(|container| container.text(&["name"])))
         .with("claims", Value::from_iter(claims))
+        .with("deleted", pod.deletion_timestamp())
         .with("phase", pod.text(&["status", "phase"]))
 }
 

@@ -9,22 +9,29 @@ use crate::row::{Level, Row};
 /// Fills in the UI table row for a Deployment, StatefulSet or DaemonSet.
 pub fn replicated(row: Row, object: &Value) -> Row {
     let count = |field: &str| object.number(&["status", field]).unwrap_or(0);
-    let (ready, desired) = match object.number(&["spec", "replicas"]) {
-        Some(desired) => (count("readyReplicas"), desired),
-        None => (count("numberReady"), count("desiredNumberScheduled")),
+    let (ready, desired, outdated) = match object.number(&["spec", "replicas"]) {
+        Some(desired) => (count("readyReplicas"), desired, count("replicas") - count("updatedReplicas")),
+        None => {
+            let desired = count("desiredNumberScheduled");
+            (count("numberReady"), desired, desired - count("updatedNumberScheduled"))
+        }
     };
-    let is_rolling =
-        row.kind == "Deployment" && !object.flag(&["spec", "paused"]) && count("updatedReplicas") < count("replicas");
+    // A pause, OnDelete and a partition keep outdated pods on purpose.
+    let strategy = &object["spec"]["updateStrategy"];
+    let is_held = object.flag(&["spec", "paused"]) || strategy["type"] == "OnDelete";
+    let is_rolling = !is_held && outdated > strategy.number(&["rollingUpdate", "partition"]).unwrap_or(0);
     let row = match (ready, desired) {
         (_, 0) => row.status(Level::Idle, "No replicas"),
         (0, _) => row.status(Level::Error, "Unavailable"),
+        _ if is_rolling && condition(object, "Progressing", "False").is_some() => {
+            row.status(Level::Error, "Stalled").why("its rollout has passed its deadline")
+        }
         _ if ready < desired => row.status(Level::Warning, "Degraded"),
         _ if is_rolling => row.status(Level::Warning, "Rolling out"),
         _ => row.status(Level::Ok, "Available"),
     };
-    row.why(condition(object, "ReplicaFailure", "True").unwrap_or_default())
-        .with("ready", format!("{ready}/{desired}"))
-        .with("images", images(object))
+    let why = condition(object, "ReplicaFailure", "True").map_or_else(|| row.why.clone(), str::to_owned);
+    row.why(why).with("ready", format!("{ready}/{desired}")).with("images", images(object))
 }
 
 pub fn job(row: Row, job: &Value) -> Row {
@@ -41,9 +48,15 @@ pub fn job(row: Row, job: &Value) -> Row {
 }
 
 pub fn cron_job(row: Row, cron_job: &Value) -> Row {
-    let spec = &cron_job["spec"];
-    let row =
-        if spec.flag(&["suspend"]) { row.status(Level::Idle, "Suspended") } else { row.status(Level::Ok, "Scheduled") };
+    let (spec, status) = (&cron_job["spec"], &cron_job["status"]);
+    // This holds also if the Job that failed has been deleted. Such timestamps are ordered as text.
+    let has_failed = status.list(&["active"]).is_empty()
+        && status.text(&["lastScheduleTime"]) > status.text(&["lastSuccessfulTime"]);
+    let row = match (spec.flag(&["suspend"]), has_failed) {
+        (true, _) => row.status(Level::Idle, "Suspended"),
+        (_, true) => row.status(Level::Error, "Failing").why("its last run did not succeed"),
+        _ => row.status(Level::Ok, "Scheduled"),
+    };
     row.with("schedule", spec.text(&["schedule"])).with("images", images(&spec["jobTemplate"]))
 }
 

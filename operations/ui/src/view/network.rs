@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use super::was_read;
 use crate::row::{Level, Row, Rows, key};
 
 pub struct Endpoints<'a> {
@@ -26,17 +27,11 @@ impl<'a> Endpoints<'a> {
         Self { rows, counts, served }
     }
 
-    /// Returns whether the objects of `kind` could be read from the API. If they could not, a missing object of that kind is not treated as
-    /// a problem.
-    fn was_read(&self, kind: &str) -> bool {
-        !self.rows.contains_key(&*key("Notice", "", kind))
-    }
-
     fn of(&self, service: &Row) -> Option<(u64, u64)> {
         // Without a selector it may be served in another way, as the cluster DNS is.
         let expects_some = !service.text("selector").is_empty() || service.text("type") == "LoadBalancer";
         let counts = self.counts.get(&*service.key()).copied().filter(|(_, total)| *total > 0);
-        counts.or(expects_some.then_some((0, 0))).filter(|_| self.was_read("EndpointSlice"))
+        counts.or(expects_some.then_some((0, 0))).filter(|_| was_read(self.rows, "EndpointSlice"))
     }
 
     /// Returns a named `targetPort` of the Service that none of its pods has, if there is one.
@@ -67,7 +62,7 @@ impl<'a> Endpoints<'a> {
     }
 
     pub fn ingress(&self, ingress: Row) -> Row {
-        let names = ingress.fields["services"].as_array().filter(|_| self.was_read("Service"));
+        let names = ingress.fields["services"].as_array().filter(|_| was_read(self.rows, "Service"));
         let why = names.into_iter().flatten().find_map(|name| {
             let name = name.as_str()?;
             match self.rows.get(&*key("Service", &ingress.namespace, name)) {

@@ -19,19 +19,26 @@ SECTIONS = ["Overview", "Workloads", "Pods", "Services", "Nodes", "Volumes", "Ev
 expect.set_options(timeout=TIMEOUT_MS)
 
 
-def kubectl(line: str) -> str:
-    return subprocess.check_output([os.environ["KUBECTL"], *line.split()], text=True)
+def kubectl(line: str, *more: str, text: str = "") -> str:
+    """Runs kubectl with the words of `line` and then `more`, and with `text` as its input."""
+    return subprocess.check_output([os.environ["KUBECTL"], *line.split(), *more], input=text, text=True)
+
+
+@contextmanager
+def served(*flags: str) -> Iterator[tuple[str, int]]:
+    """The link of a page that is served meanwhile, and the id of the process."""
+    with subprocess.Popen([os.environ["XEBEC"], "ui", "--no-browser", *flags], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout
+            yield process.stdout.readline().strip(), process.pid
+        finally:
+            process.terminate()
 
 
 @contextmanager
 def ui(*flags: str) -> Iterator[str]:
-    """The link of a page that is served meanwhile."""
-    with subprocess.Popen([os.environ["XEBEC"], "ui", "--no-browser", *flags], stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout
-            yield process.stdout.readline().strip()
-        finally:
-            process.terminate()
+    with served(*flags) as (link, _):
+        yield link
 
 
 @contextmanager

@@ -30,6 +30,7 @@ def shows_everything_by_keyboard(page):
     for title, texts in CONTENT.items():
         open_section(page, title)
         shows(page, *texts)
+        assert "hunter2" not in page.content()
         fits(page)
     search(page, "Events", "onerror")
     shows(page, SCRIPT, "<img src=x", "<b>Bold</b>")

@@ -35,8 +35,8 @@ with chromium() as page:
         open_section(page, "History")
         expect(entries).to_have_count(50)
         shows(page, "filler-49")
-        page.get_by_role("button", name="Older").click()
-        shows(page, "as alice", "kubectl")
+        page.get_by_role("button", name="Older").evaluate("button => { button.click(); button.click(); }")
+        shows(page, "as alice", "kubectl", "Page 2")
         page.get_by_label("Namespace").select_option("shop")
         shows(page, "Changes of namespace shop", "as alice")
         expect(page.locator("main")).not_to_contain_text("filler")
@@ -62,3 +62,9 @@ with chromium() as page:
         shows(page, "Only the namespace shop")
         open_section(page, "History")
         shows(page, "You may not see this history")
+
+        # Rows go with the permission to see them.
+        open_section(page, "Workloads")
+        expect(page.locator("tbody a")).to_have_text(["web"])
+        kubectl("-n shop delete rolebinding viewer")
+        expect(page.locator("tbody a")).to_have_count(0)

@@ -5,10 +5,11 @@ metadata: {name: talker}
 spec:
   selector: {matchLabels: {app: talker}}
   template:
-    metadata: {labels: {app: talker}}
+    metadata: {labels: {app: talker}, annotations: {kubectl.kubernetes.io/default-container: main}}
     spec:
       hostNetwork: true
       containers:
+        - {name: quiet, image: "xebec-example:1", command: [sh, -c, 'trap exit TERM; sleep 9999 & wait']}
         - name: main
           image: xebec-example:1
           command: [sh, -c, 'echo "<script>alert(1)</script>"; exec serve']
@@ -77,6 +78,13 @@ metadata: {name: alone}
 spec:
   hostNetwork: true
   containers: [{name: main, image: "xebec-example:1", command: [sh, -c, exit 4]}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: quoted}
+spec:
+  hostNetwork: true
+  containers: [{name: main, image: "xebec-example:1", command: ["/absent -p $(WORD)"], env: [{name: WORD, value: hunter2}]}]
 ---
 apiVersion: v1
 kind: Service
