@@ -13,7 +13,7 @@ pub struct ImportArgs {
     /// Snapshot of etcd, or k3s' SQLite file (/var/lib/rancher/k3s/server/db/state.db).
     #[arg(required_unless_present = "endpoints", conflicts_with_all = ["endpoints", "cacert", "cert"])]
     pub file: Option<PathBuf>,
-    /// Read from this member of a running etcd instead.
+    /// Read from this member of a running etcd, or from a kine that serves k3s' database, instead.
     #[arg(long, value_name = "URL")]
     pub endpoints: Option<String>,
     #[command(flatten)]

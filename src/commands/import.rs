@@ -1,5 +1,6 @@
 //! `xebec import`: copies another cluster's datastore, in one pass, into the data directory of a new cluster's first master (ADR 0092).
 
+mod endpoint;
 mod progress;
 mod source;
 
@@ -23,7 +24,8 @@ pub fn run(args: &ImportArgs) -> Result<()> {
 }
 
 fn import(args: &ImportArgs) -> Result<()> {
-    let source = Source::open(args)?;
+    let mut source = Source::open(args)?;
+    let revision = source.revision;
     let pki_dir = pki_dir(args);
     let credentials = Credentials::read(&pki_dir).context("--pki-dir")?;
     let mut converter = Converter::new(&args.etcd_prefix, encryption(args, &pki_dir)?);
@@ -52,6 +54,9 @@ fn import(args: &ImportArgs) -> Result<()> {
             "it has data that Xebec cannot serve. Rewrite objects of an old version in the old cluster (`kubectl get RESOURCE -A -o \
              json | kubectl replace -f -`), or leave them all out with --skip-unsupported"
         );
+        if !args.dry_run {
+            source.ensure_unchanged()?;
+        }
         Ok(settings)
     };
     if args.dry_run {
@@ -60,7 +65,7 @@ fn import(args: &ImportArgs) -> Result<()> {
         return Ok(());
     }
     let data_dir = LocalMaster::find(args.data_dir.as_deref())?.data_dir;
-    masters::import(&data_dir, source.revision, &credentials.files, copy)?;
+    masters::import(&data_dir, revision, &credentials.files, copy)?;
     eprintln!(
         "The cluster is in {}. With the old control plane stopped, run `xebec migrate control-plane` on this machine.",
         data_dir.display()

@@ -22,8 +22,8 @@ pub(crate) fn count(counts: &mut Counts, what: &str) {
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
     #[error(
-        "it holds no Kubernetes cluster: the namespace kube-system is missing. Pass the API server's --etcd-prefix if it had one; \
-         `xebec snapshot restore` restores other data of etcd"
+        "it holds no Kubernetes cluster: the namespace kube-system is missing. Pass the API server's --etcd-prefix if it had one, \
+         or check the database's name in kine's --endpoint; `xebec snapshot restore` restores other data of etcd"
     )]
     NoCluster,
     /// The source cluster's Kubernetes version is too new, so its newer fields would be lost silently.

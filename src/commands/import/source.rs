@@ -1,29 +1,16 @@
-//! Reads the three kinds of datastore that can be imported: a running etcd, an etcd snapshot, and a kine database. Each is read as the keys
-//! and values of a single revision.
+//! Reads the three kinds of datastore that can be imported: a running etcd or kine, an etcd snapshot, and kine's SQLite file. Each is read
+//! as the keys and values of a single revision.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
+use anyhow::{Result, bail, ensure};
 use cluster_import::Kine;
 use etcd_snapshot::{Latest, Snapshot};
-use tokio::runtime::Runtime;
-use tonic::transport::Channel;
-use xebec_proto::etcdserverpb::kv_client::KvClient;
-use xebec_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
+use super::endpoint::Endpoint;
 use crate::cli::import::ImportArgs;
-use crate::commands::{etcd_client, runtime};
-
-/// The number of keys that one range request reads from etcd. A larger page could be too big, because a value has up to 1.5 MB. A smaller
-/// page would be slow, because etcd counts all remaining keys for each page.
-const PAGE_KEYS: i64 = 250;
-const TIMEOUT: Duration = Duration::from_secs(60);
-/// The smallest etcd key, a single zero byte. As a `range_end` it means that the range has no upper bound.
-const ZERO: Bytes = Bytes::from_static(&[0]);
 
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
 
@@ -36,7 +23,7 @@ pub struct Source {
 enum Reader {
     Snapshot(Latest),
     Kine(Kine),
-    Etcd(Channel, Runtime),
+    Endpoint(Endpoint),
 }
 
 impl Source {
@@ -52,40 +39,28 @@ impl Source {
                 (kine.revision, kine.keys, Reader::Kine(kine))
             }
             None => {
-                let (runtime, url) = (runtime()?, args.endpoints.as_deref().unwrap_or_default());
-                let channel = runtime.block_on(etcd_client::connect(url, &args.tls))?;
-                let first = runtime.block_on(page(&channel, ZERO, 0))?;
-                let revision = first.header.unwrap_or_default().revision;
-                (revision, first.count as usize, Reader::Etcd(channel, runtime))
+                let endpoint = Endpoint::open(args.endpoints.as_deref().unwrap_or_default(), &args.tls)?;
+                (endpoint.revision, endpoint.keys, Reader::Endpoint(endpoint))
             }
         };
         Ok(Self { revision, keys, reader })
     }
 
-    pub fn read(&self, visit: &mut Visit<'_>) -> Result<()> {
-        match &self.reader {
+    pub fn read(&mut self, visit: &mut Visit<'_>) -> Result<()> {
+        match &mut self.reader {
             Reader::Snapshot(latest) => latest.read(visit),
             Reader::Kine(kine) => kine.read(visit),
-            Reader::Etcd(channel, runtime) => {
-                let mut next = Some(ZERO);
-                while let Some(from) = next {
-                    let page = runtime.block_on(page(channel, from, self.revision))?;
-                    page.kvs.iter().try_for_each(|kv| visit(&kv.key, &kv.value))?;
-                    let last = page.kvs.last().filter(|_| page.more);
-                    next = last.map(|last| [&last.key[..], &[0]].concat().into());
-                }
-                Ok(())
-            }
+            Reader::Endpoint(endpoint) => endpoint.read(visit),
         }
     }
-}
 
-async fn page(channel: &Channel, key: Bytes, revision: i64) -> Result<RangeResponse> {
-    let mut client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    let request = RangeRequest { key, range_end: ZERO, limit: PAGE_KEYS, revision, ..RangeRequest::default() };
-    let response = tokio::time::timeout(TIMEOUT, client.range(request)).await;
-    let advice = "etcd did not return its keys; check the URL's scheme, --cert and --key, or import a snapshot";
-    Ok(response.context(advice)?.context(advice)?.into_inner())
+    /// Checks that a running kine still has what [`Self::read`] has found.
+    pub fn ensure_unchanged(&self) -> Result<()> {
+        match &self.reader {
+            Reader::Endpoint(endpoint) => endpoint.ensure_unchanged(),
+            Reader::Snapshot(_) | Reader::Kine(_) => Ok(()),
+        }
+    }
 }
 
 /// Checks that `file` is a SQLite database. If it is not, the error says what kind of file it is instead.

@@ -5,6 +5,7 @@ mod api;
 mod chaos;
 mod comparisons;
 mod history;
+mod import;
 mod k3s;
 mod long;
 mod manual;
