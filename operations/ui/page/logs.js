@@ -34,12 +34,13 @@ async function receive(own, query) {
       if (known.has(line)) isJoined = true;
       else if (!isFragment) {
         own.lines.push(...(isJoined ? [line] : [GAP, line]));
-        [own.rest, isJoined] = ["", true];
+        isJoined = true;
       }
       isFirst = false;
     }
     // A last line without a newline is shown too, unless it is only the start of a known one.
-    if (rest && !own.lines.some((line) => line.startsWith(rest))) own.rest = rest.slice(0, MAX_CHARACTERS);
+    const start = rest.slice(0, MAX_CHARACTERS);
+    if (rest || lines.length) own.rest = own.lines.some((line) => line.startsWith(start)) ? "" : start;
     own.lines = own.lines.slice(-MAX_LINES);
     [own.note, own.isOpen] = ["", true];
     redraw();

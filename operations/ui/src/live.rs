@@ -14,11 +14,25 @@ use crate::sources::message;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The checks of `/readyz` that tell whether a master's reads are current, each with the meaning of its failure. The other checks do not
 /// matter here: a master with a full disk is not ready, but its reads are current.
-const CHECKS: [(&str, &str); 2] =
-    [("etcd", "The master has no quorum"), ("informer-sync", "The master's caches lag behind the datastore")];
+const CHECKS: [(&str, ProbeError); 2] = [("etcd", ProbeError::NoQuorum), ("informer-sync", ProbeError::Lagging)];
 
-/// The time at which a probe that passed was sent, or why it failed.
-pub type Probe = Result<Instant, String>;
+/// Why a probe failed, as the page says it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProbeError {
+    #[error("The API does not respond")]
+    Timeout,
+    #[error("The API does not respond: {0}")]
+    Unreachable(String),
+    #[error("The API responds with {0}")]
+    Unexpected(StatusCode),
+    #[error("The master has no quorum")]
+    NoQuorum,
+    #[error("The master's caches lag behind the datastore")]
+    Lagging,
+}
+
+/// The time at which a probe that passed was sent.
+pub type Probe = Result<Instant, ProbeError>;
 
 /// The rows of the page, and how current they are.
 #[derive(Default)]
@@ -32,13 +46,13 @@ pub struct View {
 
 impl View {
     /// Returns the view that follows this one. A probe confirms `rows` only if each kind is watched, or is one that the user cannot get.
-    pub fn next(&self, rows: Rows, probe: Probe) -> Self {
+    pub fn next(&self, rows: Rows, probe: Option<&Probe>) -> Self {
         let notices = kinds::watched().filter_map(|kind| rows.get(&*key("Notice", "", kind.name)));
         let outdated = notices.filter(|notice| !matches!(&*notice.status, "Forbidden" | "Not served"));
         let (confirmed, why) = match (probe, outdated.max_by_key(|notice| notice.level)) {
-            (Ok(sent), None) => (Some(sent), String::new()),
-            (Ok(_), Some(notice)) => (self.confirmed, notice.why.clone()),
-            (Err(why), _) => (self.confirmed, why),
+            (Some(Ok(sent)), None) => (Some(*sent), String::new()),
+            (Some(Err(error)), _) => (self.confirmed, error.to_string()),
+            (_, notice) => (self.confirmed, notice.map(|notice| notice.why.clone()).unwrap_or_default()),
         };
         Self { rows, confirmed, why }
     }
@@ -52,15 +66,15 @@ pub async fn probe(client: &Client) -> Probe {
         let response = client.send(request).await?;
         Ok::<_, kube::Error>((response.status(), response.into_body().collect_bytes().await?))
     };
-    let response = timeout(PROBE_TIMEOUT, ask).await.map_err(|_| "The API does not respond")?;
-    let (status, body) = response.map_err(|error| format!("The API does not respond: {}", message(&error)))?;
+    let response = timeout(PROBE_TIMEOUT, ask).await.map_err(|_| ProbeError::Timeout)?;
+    let (status, body) = response.map_err(|error| ProbeError::Unreachable(message(&error)))?;
     failure(status, &String::from_utf8_lossy(&body)).map_or(Ok(sent), Err)
 }
 
-fn failure(status: StatusCode, body: &str) -> Option<String> {
+fn failure(status: StatusCode, body: &str) -> Option<ProbeError> {
     let has = |start: String| body.lines().any(|line| line.starts_with(&start));
     let (check, meaning) = CHECKS.into_iter().find(|(check, _)| !has(format!("[+]{check} ok")))?;
-    Some(if has(format!("[-]{check} ")) { meaning.to_owned() } else { format!("The API responds with {status}") })
+    Some(if has(format!("[-]{check} ")) { meaning } else { ProbeError::Unexpected(status) })
 }
 
 #[cfg(test)]
@@ -73,11 +87,11 @@ mod tests {
         for (status, body, expect) in [
             (200, "[+]etcd ok\n[+]informer-sync ok\n", None),
             (500, "[+]etcd ok\n[-]disk failed: full\n[+]informer-sync ok\n", None),
-            (500, "[-]etcd failed: reason withheld\n[+]informer-sync ok\n", Some("The master has no quorum")),
-            (401, "{}", Some("The API responds with 401 Unauthorized")),
-            (200, "ok", Some("The API responds with 200 OK")),
+            (500, "[-]etcd failed: reason withheld\n[+]informer-sync ok\n", Some(ProbeError::NoQuorum)),
+            (401, "{}", Some(ProbeError::Unexpected(StatusCode::UNAUTHORIZED))),
+            (200, "ok", Some(ProbeError::Unexpected(StatusCode::OK))),
         ] {
-            assert_eq!(failure(StatusCode::from_u16(status).unwrap(), body).as_deref(), expect);
+            assert_eq!(failure(StatusCode::from_u16(status).unwrap(), body), expect);
         }
     }
 
@@ -91,7 +105,7 @@ mod tests {
             ("NodeMetrics", "Unavailable", true),
         ] {
             let rows = Rows::from([Row::new("Notice", kind).status(Level::Idle, status).entry()]);
-            let view = View::default().next(rows, Ok(Instant::now()));
+            let view = View::default().next(rows, Some(&Ok(Instant::now())));
             assert_eq!(view.confirmed.is_some(), is_confirmed, "{kind} {status}");
         }
     }

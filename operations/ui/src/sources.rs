@@ -45,7 +45,7 @@ pub struct Sources {
     namespace: Option<String>,
     /// The UI's table rows, grouped by their source: a kind of API object, or `masters` for the status of the masters.
     rows: Mutex<BTreeMap<&'static str, Rows>>,
-    probe: Mutex<Probe>,
+    probe: Mutex<Option<Probe>>,
     changed: Notify,
 }
 
@@ -94,7 +94,7 @@ impl Sources {
             confidential: Mutex::default(),
             namespace,
             rows: Mutex::default(),
-            probe: Mutex::new(Err(String::new())),
+            probe: Mutex::default(),
             changed: Notify::new(),
         };
         let [pods, ..] = &CAUSES;
@@ -233,7 +233,7 @@ impl Sources {
         let publish = async {
             loop {
                 self.changed.notified().await;
-                let next = view.borrow().next(self.view(), self.probe.lock().clone());
+                let next = view.borrow().next(self.view(), self.probe.lock().as_ref());
                 view.send_replace(Arc::new(next));
                 sleep(BATCH).await;
             }
@@ -263,7 +263,7 @@ impl Sources {
                 Ok(_) => 0,
                 Err(_) => failures + 1,
             };
-            *self.probe.lock() = probe;
+            *self.probe.lock() = Some(probe);
             self.changed.notify_one();
             next.await;
         }

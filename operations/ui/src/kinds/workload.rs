@@ -19,7 +19,11 @@ pub fn replicated(row: Row, object: &Value) -> Row {
     // A pause, OnDelete and a partition keep outdated pods on purpose.
     let strategy = &object["spec"]["updateStrategy"];
     let is_held = object.flag(&["spec", "paused"]) || strategy["type"] == "OnDelete";
-    let is_rolling = !is_held && outdated > strategy.number(&["rollingUpdate", "partition"]).unwrap_or(0);
+    // A StatefulSet does not count a pod that is being deleted as updated.
+    let is_updated =
+        object["status"].get("updateRevision").is_some_and(|last| *last == object["status"]["currentRevision"]);
+    let is_rolling =
+        !is_held && !is_updated && outdated > strategy.number(&["rollingUpdate", "partition"]).unwrap_or(0);
     let row = match (ready, desired) {
         (_, 0) => row.status(Level::Idle, "No replicas"),
         (0, _) => row.status(Level::Error, "Unavailable"),

@@ -174,11 +174,14 @@ fn only_what_is_wrong_now_makes_a_workload_need_attention() {
         object(kind, "w", "", spec, status)
     };
     let held = |strategy: Value| rolling("StatefulSet", json!({"replicas": 2, "updateStrategy": strategy}));
+    let mut updated = held(none());
+    (updated["status"]["currentRevision"], updated["status"]["updateRevision"]) = (json!("a"), json!("a"));
     let mut stopping = object("Pod", "p", "", none(), none());
     stopping["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:09:50Z");
     let starting = [object("Job", "1", "CronJob/c", none(), none()), object("Pod", "p", "Job/1", none(), none())];
     #[rustfmt::skip]
-    let cases: [(Vec<Value>, &[&str]); 12] = [
+    let cases: [(Vec<Value>, &[&str]); 13] = [
+        (vec![updated], &[]),
         (vec![held(json!({"type": "OnDelete"})), stopping], &[]),
         (vec![held(json!({"rollingUpdate": {"partition": 1}})), failed("StatefulSet/w"), claim("z", "")],
             &["PersistentVolumeClaim z, Pending: it has no volume", "Pod old, Failed: evicted"]),

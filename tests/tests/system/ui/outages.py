@@ -59,6 +59,15 @@ def stands_still_while_it_is_read(page: Page) -> None:
     log.evaluate("log => log.scrollBy(0, 50)")
 
 
+def joins_streams(page: Page) -> None:
+    """The clock steps back, a stream begins within a line, and the log is rotated. A digit stands for a timestamp."""
+    streams = ["5 a\n6 long\n7 c\n", "7 c\n2 d\n8 e\n", "1 ng\n8 e\n", "9 f\n9 last words"]
+    streams = [re.sub(r"\d", r"2027-01-01T00:00:0\g<0>Z", stream) for stream in streams]
+    page.route("**/logs?*", lambda route: route.fulfill(body=streams.pop(0) if len(streams) > 1 else streams[0]))
+    page.reload()
+    expect(page.locator(".log")).to_have_text("a long c d e [Lines may be missing here.] f last words")
+
+
 testbed = Testbed()
 testbed.up(os.environ["XEBEC"], "--masters=3", "--agents=1", f"--images={os.environ['IMAGES']}")
 os.environ["KUBECONFIG"] = str(testbed.kubeconfig())
@@ -96,3 +105,4 @@ with chromium() as page, served() as (link, command):
     testbed.start(others[0])
     page.go_back()
     goes_on(page, "a lost quorum")
+    joins_streams(page)
