@@ -49,13 +49,15 @@ impl Runtime {
         }
         let driver = own_driver();
         let sharing = config.embedded_registry.then(|| Sharing::new(&config.data_dir)).transpose();
+        let sharing = sharing.map_err(AgentError::io(&config.data_dir))?.map(Arc::new);
         let options = Options {
             runtime: config.runtime.clone(),
             systemd_cgroup: driver == CgroupDriver::Systemd,
-            sharing: sharing.map_err(AgentError::io(&config.data_dir))?.map(Arc::new),
+            mirror: sharing.as_ref().map(|sharing| sharing.mirror.clone()),
         };
         Ok(Runtime {
             cgroup_driver: Some(driver),
+            sharing,
             ..Runtime::own(&config.data_dir, config.backend, options, &config.health)?
         })
     }
@@ -67,7 +69,6 @@ impl Runtime {
         options: Options,
         health: &Health,
     ) -> Result<Runtime, AgentError> {
-        let sharing = options.sharing.clone();
         let containerd = Containerd::new(agent_dir, options, health)
             .map_err(|e| AgentError::Runtime { endpoint: "containerd".into(), source: e.into() })?;
         let containerd = match backend {
@@ -82,7 +83,7 @@ impl Runtime {
         let cri = containerd.cri().clone();
         cri.gate().hold(Hold::Images);
         let own = Some((Arc::new(containerd), images));
-        Ok(Runtime { cri, cgroup_driver: None, sharing, own, health: health.clone() })
+        Ok(Runtime { cri, cgroup_driver: None, sharing: None, own, health: health.clone() })
     }
 
     /// Returns the runtime handlers of the agent's own containerd, or `None` for an external runtime.

@@ -39,7 +39,9 @@ use health::{Check, Health};
 pub(crate) use leaked_shims::sweep_shims;
 use parking_lot::Mutex;
 pub use recovery::remove_container;
-pub use registries::{RegistryFindings, check_registries};
+#[cfg(test)]
+pub(crate) use registries::Entries;
+pub use registries::{AgentMirror, RegistryFindings, check_registries};
 pub use selinux::check_labels;
 pub use snapshotter::has_overlayfs;
 pub use state_dir::{remove_state, volatile_dir};

@@ -12,9 +12,8 @@ use serde_json::json;
 use toml::{Table, Value};
 
 use super::handlers::Handler;
-use super::{ContainerdError, handlers, programs, state_dir};
+use super::{AgentMirror, ContainerdError, handlers, programs, state_dir};
 use crate::containerd::PAUSE_IMAGE;
-use crate::images::sharing::Sharing;
 
 /// The program that containerd starts for each pod.
 pub const SHIM: &str = "containerd-shim-runc-v2";
@@ -93,7 +92,7 @@ impl Paths {
 pub struct Options {
     pub runtime: RuntimeConfig,
     pub(crate) systemd_cgroup: bool,
-    pub(crate) sharing: Option<Arc<Sharing>>,
+    pub(crate) mirror: Option<Arc<AgentMirror>>,
 }
 
 /// The programs and capabilities that the machine has; see [`machine_facts`].

@@ -70,7 +70,7 @@ impl Containerd {
     fn add_registries(&self, config: &mut Table) {
         let named = self.options.runtime.private_registry.as_deref();
         let mut registries = Registries::load(named, &self.paths, &self.rewriter);
-        let shared = self.options.sharing.as_ref().map_or(Ok(()), |sharing| registries.share(sharing));
+        let shared = self.options.mirror.as_ref().map_or(Ok(()), |mirror| registries.share(mirror));
         registries.configure(config, &self.paths);
         let file = registries::file(named).display();
         let problems = registries.problems.iter();

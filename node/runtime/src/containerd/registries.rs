@@ -5,6 +5,7 @@
 
 mod hosts;
 mod merge;
+mod mirror;
 mod rewrite;
 #[cfg(test)]
 mod tests;
@@ -21,9 +22,10 @@ use toml::Table;
 
 use super::config::{CRI_PLUGIN, HOSTS_DIR, Paths, table_at};
 use super::write_if_changed;
-use crate::images::sharing::{Entries, Sharing};
 use crate::private_yaml;
 use crate::private_yaml::YamlError;
+pub use mirror::AgentMirror;
+pub(crate) use mirror::Entries;
 pub(super) use rewrite::Rewriter;
 
 const DEFAULT_FILE: &str = "/etc/xebec/registries.yaml";
@@ -287,10 +289,10 @@ impl Registries {
     }
 
     /// Makes the agent the first mirror of each registry whose images are shared.
-    pub(super) fn share(&mut self, sharing: &Sharing) -> io::Result<()> {
-        sharing.set_entries(&self.entries);
+    pub(super) fn share(&mut self, mirror: &AgentMirror) -> io::Result<()> {
+        mirror.set_entries(&self.entries);
         let shared = self.entries.mirrors.iter().filter(|host| self.entries.is_shared(host));
-        hosts::put_first(&mut self.hosts, shared, &sharing.mirror.publish()?);
+        hosts::put_first(&mut self.hosts, shared, &mirror.publish()?);
         Ok(())
     }
 

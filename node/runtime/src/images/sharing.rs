@@ -5,36 +5,16 @@
 
 mod content;
 mod fallback;
-mod mirror;
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 pub use content::Content;
 pub(super) use fallback::Fallback;
 pub use fallback::Peers;
-pub use mirror::Mirror;
 use parking_lot::Mutex;
 
-const WILDCARD: &str = "*";
-
-/// The registries that have an entry in `registries.yaml`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Entries {
-    pub(crate) mirrors: BTreeSet<String>,
-    pub(crate) configs: BTreeSet<String>,
-}
-
-impl Entries {
-    /// Returns whether the images of the registry `host` are shared. A registry on loopback is another one on each node.
-    pub(crate) fn is_shared(&self, host: &str) -> bool {
-        let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
-        let address = name.trim_matches(['[', ']']).parse::<IpAddr>();
-        let is_local = name == "localhost" || address.is_ok_and(|address| address.is_loopback());
-        !is_local && (self.mirrors.contains(host) || self.mirrors.contains(WILDCARD) && !self.configs.contains(host))
-    }
-}
+use crate::containerd::AgentMirror;
 
 /// A request of the registry API for a manifest or a blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,10 +71,9 @@ pub enum Search {
 /// What this node shares, and what it takes from others.
 #[derive(Debug)]
 pub struct Sharing {
-    pub mirror: Mirror,
+    pub mirror: Arc<AgentMirror>,
     /// containerd's directory of the blobs that have a SHA-256 digest.
     blobs: PathBuf,
-    entries: Mutex<Option<Entries>>,
     /// The manifest of each image that is being pulled without its registry.
     fallbacks: Mutex<Vec<Wanted>>,
 }
@@ -103,29 +82,20 @@ impl Sharing {
     pub(crate) fn new(agent_dir: &Path) -> std::io::Result<Self> {
         let base = std::path::absolute(agent_dir)?.join("containerd");
         Ok(Self {
-            mirror: Mirror::new(base.join("mirror.pem"))?,
+            mirror: Arc::new(AgentMirror::new(base.join("mirror.pem"))?),
             blobs: base.join("root/io.containerd.content.v1.content/blobs/sha256"),
-            entries: Mutex::default(),
             fallbacks: Mutex::default(),
         })
-    }
-
-    pub(crate) fn set_entries(&self, entries: &Entries) {
-        let former = self.entries.lock().replace(entries.clone());
-        if entries.mirrors.is_empty() && former.as_ref() != Some(entries) {
-            tracing::warn!("this node shares no images: name their registries under `mirrors` in registries.yaml");
-        }
-    }
-
-    fn is_shared(&self, host: &str) -> bool {
-        self.entries.lock().as_ref().is_some_and(|entries| entries.is_shared(host))
     }
 
     /// Returns how many peers are asked for what containerd wants, or `None` if only the registry may answer. containerd asks by HEAD
     /// whether an image exists, and the answer would admit a pod to an image that is already here for others.
     pub fn search(&self, wanted: &Wanted, is_head: bool) -> Option<Search> {
         let fallbacks = self.fallbacks.lock();
-        if !self.is_shared(&wanted.registry) || wanted.digest().is_none() || is_head && !fallbacks.contains(wanted) {
+        if !self.mirror.is_shared(&wanted.registry)
+            || wanted.digest().is_none()
+            || is_head && !fallbacks.contains(wanted)
+        {
             None
         } else if fallbacks.iter().any(|image| image.full_name() == wanted.full_name()) {
             Some(Search::All)
@@ -138,26 +108,12 @@ impl Sharing {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn entries(mirrors: &[&str], configs: &[&str]) -> Entries {
-        let set = |hosts: &[&str]| hosts.iter().map(ToString::to_string).collect();
-        Entries { mirrors: set(mirrors), configs: set(configs) }
-    }
-
-    #[test]
-    fn only_registries_under_mirrors_are_shared() {
-        let (named, all) = (entries(&["docker.io", "localhost:5000"], &[]), entries(&["*"], &["private.example"]));
-        assert!(named.is_shared("docker.io") && all.is_shared("quay.io:443"));
-        assert!(!named.is_shared("quay.io") && !all.is_shared("private.example"));
-        for host in ["localhost", "localhost:5000", "127.0.0.1:5000", "[::1]:5000", "[::1]"] {
-            assert!(!named.is_shared(host) && !all.is_shared(host), "{host}");
-        }
-    }
+    use crate::containerd::Entries;
 
     #[test]
     fn peers_say_that_an_image_exists_only_while_it_is_pulled_without_its_registry() {
         let sharing = Sharing::new(Path::new("/")).unwrap();
-        sharing.set_entries(&entries(&["docker.io"], &[]));
+        sharing.mirror.set_entries(&Entries { mirrors: ["docker.io".to_owned()].into(), ..Entries::default() });
         let wanted =
             |path: &str, digit: &str| Wanted::parse("docker.io", &format!("{path}/sha256:{}", digit.repeat(64)));
         let [own, other, blob] = [("a/manifests", "0"), ("a/manifests", "1"), ("a/blobs", "2")];

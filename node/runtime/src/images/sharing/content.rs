@@ -73,7 +73,7 @@ impl Descriptor {
 impl Sharing {
     /// Returns the content if it belongs to an image of the wanted repository that every pod on this node may use.
     pub async fn find(&self, wanted: &Wanted, cri: &Cri, records: &PullRecords) -> Result<Option<Content>, Status> {
-        if !self.is_shared(&wanted.registry) {
+        if !self.mirror.is_shared(&wanted.registry) {
             return Ok(None);
         }
         let name = wanted.full_name();

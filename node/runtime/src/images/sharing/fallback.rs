@@ -55,7 +55,7 @@ fn manifest_of(image: &str) -> Option<Wanted> {
 impl<'a> Fallback<'a> {
     /// Returns `None` if `image` is not shared.
     pub(in crate::images) fn of(image: &str, peers: &'a dyn Peers) -> Option<Self> {
-        let wanted = manifest_of(image).filter(|wanted| peers.sharing().is_shared(&wanted.registry))?;
+        let wanted = manifest_of(image).filter(|wanted| peers.sharing().mirror.is_shared(&wanted.registry))?;
         Some(Self { peers, wanted })
     }
 
