@@ -106,8 +106,10 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
 fn lock(path: &Path) -> Result<fs::File> {
     let file = fs::File::options().create(true).append(true).mode(0o600).open(path);
     let file = file.with_context(|| format!("cannot open {}", path.display()))?;
-    file.try_lock().context("nothing was installed: another `xebec install` is running, so wait until it has ended")?;
-    Ok(file)
+    match file.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => bail!("nothing was installed: another `xebec install` is running"),
+        locked => Ok(locked.map(|()| file)?),
+    }
 }
 
 /// Writes the service's files, stops the service of a `former` role, and enables the new one. Returns whether the service's definition

@@ -95,6 +95,10 @@ impl FormerRole {
             self.forget()?;
             return Ok(format!("This machine stays a master: {why:#}."));
         }
+        // It fails if the service was never defined.
+        let _ = role.service.init().stop();
+        // After a command that was killed, these include a part of the service's definition.
+        before.restore_files()?;
         role.service.init().uninstall()?;
         // They include the keys of the cluster.
         for file in files_of_server(role).iter().filter(|file| !self.files_of_server.contains(file)) {
@@ -102,9 +106,9 @@ impl FormerRole {
             removed.with_context(|| format!("cannot delete {}", file.display()))?;
         }
         let _ = fs::remove_dir(role.data_dir.join("server"));
-        before.restore_files()?;
         role.service.set_token(None)?;
         atomic_file::remove(&role.service.config_file())?;
+        atomic_file::remove(&role.service.data_dir_record())?;
         atomic_file::remove(&self.record)?;
         super::install_unit(self.service, program, role)?;
         self.service.init().enable()?;

@@ -66,6 +66,12 @@ fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> 
     node.run("test ! -e /var/lib/xebec/server; xebec install agent")?;
     ensure!(master.run("xebec member list")?.matches(":2380").count() == 1);
 
+    // Nor does a command that was killed keep the next one from going back, which no third one disturbs.
+    let killed = interrupted(&promote, "no leader has reached it");
+    node.fail(&killed.replace("kill -HUP", &format!("{promote} 2>&1 | grep -q 'is running' && kill -KILL")))?;
+    contains(&node.fail(&interrupted(&promote, "no leader has reached it"))?, "This machine is a node again")?;
+    node.run("test ! -e /var/lib/xebec/server; xebec install agent")?;
+
     // The cluster keeps a setting that it did not get from the flag that is undone.
     master.run("xebec cluster settings --set network-backend=routes")?;
     let change = "xebec install server --disable-agent=false --network-backend routes --snapshotter stargz --write-kubeconfig-mode 644";
