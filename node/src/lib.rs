@@ -41,7 +41,7 @@ pub use node_core::shutdown::Shutdown;
 pub use node_core::sysctls::{UnsafeSysctls, is_safe_only_after};
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
 pub use node_pods::fence::{COMMAND as FENCE_WATCHDOG_COMMAND, run as fence_watchdog};
-pub use node_runtime::containerd::{RegistryFindings, check_registries, client_environment};
+pub use node_runtime::containerd::{RegistryFindings, check_labels, check_registries, client_environment};
 pub use node_runtime::images::has_imported_archives;
 pub use node_runtime::images::node_credentials::check_credential_providers;
 pub use node_server::healthz::serve_healthz;

@@ -84,7 +84,7 @@ impl Options {
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 14] = [
+const CHECKS: [(&str, Check); 15] = [
     (K3S, k3s::check),
     ("flags", flags),
     ("programs", programs),
@@ -94,6 +94,7 @@ const CHECKS: [(&str, Check); 14] = [
     ("resources", resources),
     ("registries", registries),
     ("credentials", credentials),
+    ("selinux", selinux),
     ("address", address),
     ("ports", ports::check),
     ("firewall", firewall::check),
@@ -269,6 +270,14 @@ fn credentials(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let runtime = role.node.as_ref().map(|node| &node.kubelet.runtime);
     let error = runtime.and_then(node::check_credential_providers);
     Vec::from_iter(error.map(|what| PreflightFailure::warning(what, "correct the file")))
+}
+
+/// Checks the labels of containerd's directories. Wrong ones give only a warning, since the agent labels them when it starts.
+fn selinux(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let kubelet = role.node.as_ref().map(|node| &node.kubelet);
+    let own = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none());
+    let wrong = own.and_then(|kubelet| node::check_labels(&role.data_dir.join("agent"), &kubelet.runtime));
+    Vec::from_iter(wrong.map(|(what, fix)| PreflightFailure::warning(what, fix)))
 }
 
 fn address(options: &Options) -> Vec<PreflightFailure> {

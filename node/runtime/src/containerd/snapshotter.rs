@@ -38,7 +38,7 @@ pub(super) fn recorded(root: &Path) -> Option<String> {
     Some(text.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-fn directory(root: &Path, snapshotter: &str) -> PathBuf {
+pub(super) fn directory(root: &Path, snapshotter: &str) -> PathBuf {
     root.join(format!("io.containerd.snapshotter.v1.{snapshotter}"))
 }
 
