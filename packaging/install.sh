@@ -23,6 +23,29 @@ apt_get() {
     return "$status"
 }
 
+# Succeeds unless the node archive is in use, or no repository has a program that the rpm requires, as on RHEL 10. A failure of dnf decides
+# nothing: it could put the archive on a machine that is meant to have the rpm.
+takes_rpm() {
+    if rpm --quiet --query xebec; then return 0; fi
+    if [ -e /opt/xebec ]; then return 1; fi
+    for program in runc containerd; do
+        if rpm --quiet --query --whatprovides "$program"; then continue; fi
+        providers=$(dnf --quiet --assumeyes repoquery --whatprovides "$program" </dev/null) || fail "dnf cannot read its repositories"
+        if [ -z "$providers" ]; then
+            echo "No repository has $program, so Xebec is installed from its node archive, which brings it."
+            return 1
+        fi
+    done
+}
+
+unpack() {
+    mkdir -p /opt || return
+    if ! selinuxenabled 2>/dev/null; then tar -xzf "$1" -C /opt; return; fi
+    # The rpm requires this policy, without which containers do not start.
+    if command -v dnf >/dev/null; then dnf install --assumeyes container-selinux || return; fi
+    tar -xzf "$1" -C /opt && restorecon -R /opt/xebec/
+}
+
 # A function, so that a download of this file that breaks off runs nothing.
 main() {
     # The release workflow fills this in.
@@ -32,7 +55,7 @@ main() {
     xebec=xebec
     if command -v apt-get >/dev/null; then
         pattern="xebec_.*_$(dpkg --print-architecture)\.deb"
-    elif command -v dnf >/dev/null; then
+    elif command -v dnf >/dev/null && takes_rpm; then
         pattern="xebec-.*\.$(uname -m)\.rpm"
     else
         pattern="xebec-node-.*-$(uname -m)\.tgz"
@@ -53,7 +76,7 @@ main() {
     case $package in
     *.deb) apt_get update -qq && apt_get install --yes --no-install-recommends "./$package" ;;
     *.rpm) dnf install --assumeyes "./$package" ;;
-    *.tgz) mkdir -p /opt && tar -xzf "$package" -C /opt ;;
+    *.tgz) unpack "$package" ;;
     esac </dev/null || fail "cannot install $package"
     if [ $# -gt 0 ]; then
         "$xebec" install "$@" </dev/null

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{Process, contains, eventually, free_port, repository, run};
+use tests::{Process, contains, ensure_root_in_sandbox, eventually, free_port, repository, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -92,4 +92,51 @@ fn packages_are_intact_and_the_installer_accepts_only_intact_ones() -> Result<()
     let refused = install()?;
     ensure!(!refused.success && !refused.stdout.contains("apt-get"));
     contains(&refused.stderr, "does not match its checksum")
+}
+
+/// Runs the installer on a host that has dnf and SELinux, whose programs only print their arguments. `INSTALLED` and `AVAILABLE` list the
+/// host's packages and those of its repositories.
+const HOST_WITH_DNF: &str = r#"
+    mount -t tmpfs tmpfs /opt
+    [ "$INSTALLED" != archive ] || mkdir /opt/xebec
+    mkdir -p bin xebec/bin
+    for name in chmod curl grep gzip id mkdir mktemp rm sha256sum tar uname; do ln -s "$(command -v $name)" bin; done
+    fake() { printf '#!/bin/sh\n%s\n' "$2" >"$1"; chmod +x "$1"; }
+    for name in bin/restorecon bin/xebec xebec/bin/xebec; do fake $name 'echo "$0" "$@"'; done
+    fake bin/selinuxenabled true
+    fake bin/rpm 'for name; do :; done; echo "$INSTALLED" | grep -qw "$name"'
+    fake bin/dnf 'for name; do :; done
+        [ "$3" = repoquery ] || { echo dnf "$@"; exit; }
+        echo "$AVAILABLE" | grep -ow "$name" || [ "$AVAILABLE" != unreachable ]'
+    tar -czf "xebec-node-1-$(uname -m).tgz" xebec
+    touch "xebec-1-1.$(uname -m).rpm"
+    sha256sum xebec-* >SHA256SUMS
+    PATH=$PWD/bin XEBEC_URL=file://$PWD /bin/sh "$1" server"#;
+
+#[test]
+fn installer_takes_the_node_archive_where_dnf_has_no_container_runtime() -> Result<()> {
+    ensure_root_in_sandbox()?;
+    let rpm = "dnf install --assumeyes ./xebec-1-1.";
+    let archive = "dnf install --assumeyes container-selinux\n";
+    for (installed, available, expected) in [
+        ("", "runc containerd", rpm),
+        ("runc", "containerd", rpm),
+        ("xebec", "", rpm),
+        ("", "containerd", archive),
+        ("runc", "", archive),
+        ("archive", "runc containerd", archive),
+        ("", "unreachable", "dnf cannot read its repositories"),
+    ] {
+        let scratch = tempfile::tempdir()?;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", HOST_WITH_DNF, "sh"]).arg(repository().join("packaging/install.sh"));
+        command.current_dir(scratch.path()).envs([("INSTALLED", installed), ("AVAILABLE", available)]);
+        let done = run(&mut command, "")?;
+        let printed = done.stdout + &done.stderr;
+        contains(&printed, expected)?;
+        ensure!(done.success == (available != "unreachable"), "{printed}");
+        let is_unpacked = printed.contains("restorecon -R /opt/xebec/\n/opt/xebec/bin/xebec install server");
+        ensure!(is_unpacked == (expected == archive), "{printed}");
+    }
+    Ok(())
 }

@@ -195,7 +195,8 @@ switch)
         # Nobody could answer a question about a configuration file that was edited.
         quietly dpkg --force-confold --install "$staged/new.deb"
     elif [ -f "$staged/new.rpm" ] && rpm --query --file "$program" >/dev/null; then
-        quietly rpm --upgrade --oldpackage --replacepkgs "$staged/new.rpm"
+        # Releases are not signed, which rpm 6 can be set to require.
+        quietly rpm --upgrade --nosignature --oldpackage --replacepkgs "$staged/new.rpm"
     else
         place "$new" "$program"
     fi
