@@ -35,6 +35,15 @@ pub fn repository(image: &str) -> &str {
     }
 }
 
+/// Returns an image's [`full_name`] with its digest, or else its tag, as containerd names it.
+pub(super) fn full_reference(image: &str) -> String {
+    match (image.split_once('@'), &image[repository(image).len()..]) {
+        (Some((_, digest)), _) => format!("{}@{digest}", full_name(image)),
+        (None, "") => format!("{}:latest", full_name(image)),
+        (None, tag) => full_name(image) + tag,
+    }
+}
+
 /// Returns an image's name without tag and digest, and with its registry in front. A missing registry or `library/` is filled in as Docker
 /// does it.
 pub(super) fn full_name(image: &str) -> String {

@@ -78,7 +78,7 @@ enum AttemptError {
     Provider(String),
     #[error("image not found after pulling")]
     NotFound,
-    #[error("no other node shares this image")]
+    #[error("the other nodes cannot provide this image")]
     NotShared,
     #[error("{}", describe(.0))]
     Runtime(tonic::Status),
@@ -266,6 +266,10 @@ impl Pull<'_> {
         }
         let mut errors = Vec::from_iter(failed_providers.into_iter().map(AttemptError::Provider));
         let mut is_outage = false;
+        let turn = match self.peers {
+            Some(peers) => Some(peers.sharing().turn(image).read_owned().await),
+            None => None,
+        };
         for credential in candidates {
             let auth = credential.map(|c| c.auth.clone());
             let reference = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
@@ -290,6 +294,7 @@ impl Pull<'_> {
                 }
             }
         }
+        drop(turn);
         if let Some(fallback) = fallback.filter(|fallback| is_outage || fallback.has_digest()) {
             match fallback.pull(self.cri, self.records, self.sandbox.clone()).await {
                 Ok(Some(found)) => {

@@ -6,14 +6,17 @@
 mod content;
 mod fallback;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 pub use content::Content;
 pub(super) use fallback::Fallback;
 pub use fallback::Peers;
 use parking_lot::Mutex;
+use tokio::sync::RwLock;
 
+use super::keyring::full_name;
 use crate::containerd::AgentMirror;
 
 /// A request of the registry API for a manifest or a blob.
@@ -76,6 +79,9 @@ pub struct Sharing {
     blobs: PathBuf,
     /// The manifest of each image that is being pulled without its registry.
     fallbacks: Mutex<Vec<Wanted>>,
+    /// A lock for each repository that is being pulled. The mirror cannot tell one pull from another, so a fallback holds it alone, and no
+    /// other pull is admitted by the answers that are meant for it.
+    turns: Mutex<BTreeMap<String, Weak<RwLock<()>>>>,
 }
 
 impl Sharing {
@@ -85,7 +91,18 @@ impl Sharing {
             mirror: Arc::new(AgentMirror::new(base.join("mirror.pem"))?),
             blobs: base.join("root/io.containerd.content.v1.content/blobs/sha256"),
             fallbacks: Mutex::default(),
+            turns: Mutex::default(),
         })
+    }
+
+    /// Returns the lock of the repository of `image`.
+    pub(super) fn turn(&self, image: &str) -> Arc<RwLock<()>> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let known = turns.entry(full_name(image)).or_default();
+        let turn = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&turn);
+        turn
     }
 
     /// Returns how many peers are asked for what containerd wants, or `None` if only the registry may answer. containerd asks by HEAD

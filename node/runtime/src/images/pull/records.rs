@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::cri::Cri;
-use crate::images::keyring::{Credential, full_name, repository};
+use crate::images::keyring::{Credential, full_name, full_reference, repository};
 
 /// The maximum number of credentials that are remembered as having access to one image name. For any further credentials, the registry is
 /// asked again whether they have access.
@@ -181,20 +181,21 @@ impl PullRecords {
 
     /// Returns whether a pod with these credentials may use the image `found`, which is already on the node. If not, the registry must
     /// first accept the pod's credentials.
-    pub(super) fn allows(&self, image: &str, found: &Image, credentials: &[Credential]) -> bool {
+    pub(in crate::images) fn allows(&self, image: &str, found: &Image, credentials: &[Credential]) -> bool {
         let mut state = self.state.lock();
         // A pull gives an image a digest in a repository. Without one it was imported by hand, whatever pull was cut off.
         let record = state.records.get(&found.id);
         let record = record.filter(|r| !r.access.is_empty() || !found.repo_digests.is_empty());
         let Some(record) = record else {
             let names = found.repo_tags.iter().chain(&found.repo_digests);
-            let mut names = names.map(String::as_str).chain([image]);
-            return !names.any(|name| state.pulling.contains_key(name));
+            let names = Vec::from_iter(names.map(String::as_str).chain([image]).map(full_reference));
+            return !state.pulling.keys().any(|pulled| names.contains(&full_reference(pulled)));
         };
-        let holders = match record.access.get(repository(image)) {
-            None => return false,
-            Some(Access::All) => return true,
-            Some(Access::Holders(holders)) => holders.clone(),
+        if record.access.iter().any(|(name, access)| *access == Access::All && full_name(name) == full_name(image)) {
+            return true;
+        }
+        let Some(Access::Holders(holders)) = record.access.get(repository(image)) else {
+            return false;
         };
         let known = |c: &&Credential| {
             let mut all = holders.iter();
@@ -208,15 +209,6 @@ impl PullRecords {
             tracing::warn!(%error, image, "failed to write image pull record");
         }
         true
-    }
-
-    /// Returns whether every pod may use the image `id` from the repository with this full name.
-    pub(in crate::images) fn is_open(&self, name: &str, id: &str) -> bool {
-        let state = self.state.lock();
-        match state.records.get(id) {
-            Some(record) => record.access.iter().any(|(of, access)| *access == Access::All && full_name(of) == name),
-            None => state.pulling.keys().all(|image| full_name(image) != name),
-        }
     }
 
     /// Returns whether the image `id` was pulled with credentials that only certain pods have.

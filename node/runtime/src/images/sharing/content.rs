@@ -86,7 +86,7 @@ impl Sharing {
             let (Some(target), Some(found)) = (image.target.clone(), cri.image_status(&image.name).await?) else {
                 continue;
             };
-            if !is_imported(&image) && !records.is_open(&name, &found.id) {
+            if !is_imported(&image) && !records.allows(&image.name, &found, &[]) {
                 continue;
             }
             let root = Descriptor { media_type: target.media_type, digest: target.digest, size: target.size };

@@ -86,6 +86,7 @@ impl<'a> Fallback<'a> {
             return Ok(None);
         };
         let by_digest = format!("{name}@{}", resolved.reference);
+        let _alone = sharing.turn(&name).write_owned().await;
         sharing.fallbacks.lock().push(resolved.clone());
         let _running = Running(sharing, resolved);
         let id = cri.pull_image(&by_digest, None, sandbox).await?;

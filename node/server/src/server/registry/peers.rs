@@ -24,8 +24,9 @@ const ALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer that has failed is avoided. It is longer than the longest backoff of a pull.
 const AVOIDED_FOR: Duration = Duration::from_secs(600);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Peer {
+    architecture: String,
     address: SocketAddr,
     is_ready: bool,
 }
@@ -36,7 +37,8 @@ impl Peer {
         let ip =
             status.addresses.iter().flatten().find(|address| address.type_ == "InternalIP")?.address.parse().ok()?;
         let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port.try_into().ok()?;
-        Some(Self { address: SocketAddr::new(ip, port), is_ready: corev1_helpers::is_node_ready(node) })
+        let architecture = status.node_info.as_ref()?.architecture.clone();
+        Some(Self { architecture, address: SocketAddr::new(ip, port), is_ready: corev1_helpers::is_node_ready(node) })
     }
 }
 
@@ -44,6 +46,8 @@ impl Peer {
 struct State {
     /// The other Nodes by name. One that has no address yet is `None`.
     nodes: BTreeMap<String, Option<Peer>>,
+    /// The architecture of this node. A node of another one has other content under the same tags.
+    architecture: String,
     /// The peer that had the last content, and probably has the rest of that image.
     last_holder: Option<SocketAddr>,
     /// When each avoided peer has failed.
@@ -60,7 +64,7 @@ impl Peers {
         let mut events = retrying_watch(kube::Api::<Node>::all(client), Config::default(), drop);
         let mut listed = BTreeMap::new();
         while let Some(event) = events.next().await {
-            let nodes = &mut self.0.lock().nodes;
+            let State { nodes, architecture, .. } = &mut *self.0.lock();
             match event {
                 Event::Init => listed.clear(),
                 Event::InitApply(node) => listed.extend([(node.name_any(), Peer::of(&node))]),
@@ -68,7 +72,9 @@ impl Peers {
                 Event::Apply(node) => nodes.extend([(node.name_any(), Peer::of(&node))]),
                 Event::Delete(node) => nodes.retain(|name, _| *name != node.name_any()),
             }
-            nodes.remove(own);
+            if let Some(own) = nodes.remove(own).flatten() {
+                *architecture = own.architecture;
+            }
         }
     }
 
@@ -85,8 +91,8 @@ impl Peers {
     fn order(&self, search: Search) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         let mut state = self.0.lock();
         state.failures.retain(|_, at| at.elapsed() < AVOIDED_FOR);
-        let mut peers = Vec::from_iter(state.nodes.values().flatten().copied());
-        peers.retain(|peer| peer.is_ready || search == Search::All);
+        let mut peers = Vec::from_iter(state.nodes.values().flatten());
+        peers.retain(|peer| peer.architecture == state.architecture && (peer.is_ready || search == Search::All));
         peers.shuffle(&mut rand::rng());
         peers.sort_by_key(|peer| (!peer.is_ready, Some(peer.address) != state.last_holder));
         peers.iter().map(|peer| peer.address).partition(|peer| !state.failures.contains_key(peer))
@@ -136,7 +142,9 @@ mod tests {
     }
 
     fn peers(count: u16) -> Peers {
-        let nodes = (0..count).map(|port| (port.to_string(), Some(Peer { address: address(port), is_ready: true })));
+        let nodes = (0..count).map(|port| {
+            (port.to_string(), Some(Peer { architecture: String::new(), address: address(port), is_ready: true }))
+        });
         Peers(Mutex::new(State { nodes: nodes.collect(), ..State::default() }))
     }
 
@@ -159,12 +167,19 @@ mod tests {
             assert_eq!(find(&peers, Search::Few, &[holder]).await, Some(holder));
         }
         let asked = Cell::new(0);
-        let lacks = async |_| {
+        let lacks = |_| {
             asked.set(asked.get() + 1);
-            None::<()>
+            std::future::ready(None::<()>)
         };
-        assert!(peers(50).find(Search::Few, |peer| lacks(peer)).await.is_none());
+        assert!(peers(50).find(Search::Few, lacks).await.is_none());
         assert_eq!(asked.get(), FEW);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_of_another_architecture_is_not_asked() {
+        let peers = peers(2);
+        peers.0.lock().architecture = "arm64".into();
+        assert_eq!(find(&peers, Search::All, &[1]).await, None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -96,6 +96,8 @@ fn image_that_was_imported_on_one_node_runs_on_all_and_outlives_the_death_of_its
     for pod in (1..5).map(|node| site.create(node, EXAMPLE)).collect::<Result<Vec<_>>>()? {
         running(&site.kubectl, &pod)?;
     }
+    create_pod(&site.kubectl, "spelled", &format!("docker.io/library/{EXAMPLE}"), json!({"nodeName": "n4"}))?;
+    running(&site.kubectl, "spelled")?;
     only_nodes_get_shared_images(&site)?;
 
     site.import("app:latest", 1000, &[1])?;
@@ -146,7 +148,7 @@ fn nodes_fetch_a_layer_from_the_registry_once_and_get_past_peers_that_hang_or_se
     let config = json!({"version": "0.1", "storage": {"filesystem": {"rootdirectory": at.join("storage")}}, "http": {"addr": site.registry}});
     fs::write(at.join("registry.yaml"), config.to_string())?;
     let mut serve = host.command(unpacked("docker-registry")?);
-    let _registry = Process::start(serve.arg("serve").arg(at.join("registry.yaml")), &at.join("registry.log"))?;
+    let registry = Process::start(serve.arg("serve").arg(at.join("registry.yaml")), &at.join("registry.log"))?;
     let publish = |name: &str| {
         let image = format!("{}/{name}:1", site.registry);
         let layer = site.import(&image, 1 << 20, &[0])?;
@@ -181,7 +183,8 @@ fn nodes_fetch_a_layer_from_the_registry_once_and_get_past_peers_that_hang_or_se
     (0..5).try_for_each(|node| site.pull(node, &image))?;
     fetched(&layer, 1)?;
 
-    image_of_a_secret_stays_with_its_pods(&site, &publish("private")?.0)?;
+    let (private, _) = publish("private")?;
+    image_of_a_secret_is_not_served(&site, &private)?;
 
     let (image, layer) = publish("damaged")?;
     site.pull(1, &image)?;
@@ -196,11 +199,14 @@ fn nodes_fetch_a_layer_from_the_registry_once_and_get_past_peers_that_hang_or_se
     site.pull(3, &image).and(hung.signal("CONT"))?;
     let timeouts = fs::read_to_string(site.nodes[3].log())?.matches("shares images does not respond").count();
     ensure!(timeouts == 1, "the pull waited {timeouts} times");
-    Ok(())
+
+    site.pull(1, &private)?;
+    registry.kill()?;
+    peer_admits_no_pod_to_the_image_of_a_secret(&site, &private)
 }
 
 /// The registry takes any password, but a node cannot know that.
-fn image_of_a_secret_stays_with_its_pods(site: &Site, image: &str) -> Result<()> {
+fn image_of_a_secret_is_not_served(site: &Site, image: &str) -> Result<()> {
     let login = format!("--docker-server={} --docker-username=me --docker-password=mine", site.registry);
     site.kubectl.run(&format!("create secret docker-registry login {login}"))?;
     create_pod(&site.kubectl, "holder", image, json!({"nodeName": "n0", "imagePullSecrets": [{"name": "login"}]}))?;
@@ -211,4 +217,20 @@ fn image_of_a_secret_stays_with_its_pods(site: &Site, image: &str) -> Result<()>
     let status = Curl::on(&site.nodes[1].host, url).insecure().args([Path::new("--cert"), &of_node]).code()?;
     ensure!(status == 404, "{status}");
     Ok(())
+}
+
+/// The first node has `image` for a Secret, and the second one for all pods. Pods that start together must not profit from each other's
+/// attempts.
+fn peer_admits_no_pod_to_the_image_of_a_secret(site: &Site, image: &str) -> Result<()> {
+    let (names, prefix) = (site.ctr(1, "images list --quiet")?, image.replace("private:1", "private@"));
+    let by_digest = names.lines().find(|name| name.starts_with(&prefix)).context("no digest")?;
+    let spec = json!({"nodeName": "n0", "containers": [{"name": "main", "image": by_digest}]});
+    let pods = (0..12).map(
+        |n| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("stranger-{n}")}, "spec": spec}),
+    );
+    site.kubectl.run_with(
+        "create -f -",
+        &json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(pods)}).to_string(),
+    )?;
+    (0..12).try_for_each(|n| site.has_event(&format!("stranger-{n}"), "the other nodes cannot provide this image"))
 }
