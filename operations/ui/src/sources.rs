@@ -30,6 +30,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long one watch request lasts before it is resumed by another. That reveals a revoked permission, and a dead connection beside which
 /// the probes pass, as they may behind a load balancer.
 const WATCH_SECONDS: u32 = 10;
+/// How long the start of a watch may take. Behind a load balancer, it can reach a master that hangs.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(3);
 const RETRY_FORBIDDEN: Duration = Duration::from_secs(60);
 /// The number of objects in one page of a list request.
@@ -85,6 +87,31 @@ fn redacted(row: Row) -> Row {
     Row { why: redact_for_display(&row.why), ..row }
 }
 
+fn api(client: Client, kind: &Kind, namespace: Option<&str>) -> Api<DynamicObject> {
+    let (group, version) = kind.api_version.split_once('/').unwrap_or(("", kind.api_version));
+    let resource = ApiResource {
+        group: group.into(),
+        version: version.into(),
+        api_version: kind.api_version.into(),
+        kind: kind.name.into(),
+        plural: kind.plural.into(),
+    };
+    match namespace.filter(|_| kind.is_namespaced) {
+        Some(namespace) => Api::namespaced_with(client, namespace, &resource),
+        None => Api::all_with(client, &resource),
+    }
+}
+
+/// Returns a client whose requests fail unless their response begins within [`START_TIMEOUT`].
+fn with_start_timeout(client: Client) -> Client {
+    let namespace = client.default_namespace().to_owned();
+    let send = tower::service_fn(move |request| {
+        let client = client.clone();
+        async move { client.send(request).await }
+    });
+    Client::new(tower::timeout::Timeout::new(send, START_TIMEOUT), namespace)
+}
+
 impl Sources {
     /// Creates the UI's data sources, which read the objects in `namespace`. If that is `None`, they read all namespaces. If the user may
     /// not list pods in all namespaces, they fall back to the namespace of the kubeconfig's context.
@@ -99,7 +126,8 @@ impl Sources {
         };
         let [pods, ..] = &CAUSES;
         if sources.namespace.is_none()
-            && let Ok(Err(error)) = timeout(RETRY, sources.api(pods, None).list(&ListParams::default().limit(1))).await
+            && let Ok(Err(error)) =
+                timeout(RETRY, api(sources.client(), pods, None).list(&ListParams::default().limit(1))).await
             && is_forbidden(&error)
         {
             sources.namespace = Some(sources.client().default_namespace().to_owned());
@@ -142,23 +170,8 @@ impl Sources {
         view::join(&all, Timestamp::now())
     }
 
-    fn api(&self, kind: &Kind, namespace: Option<&str>) -> Api<DynamicObject> {
-        let (group, version) = kind.api_version.split_once('/').unwrap_or(("", kind.api_version));
-        let resource = ApiResource {
-            group: group.into(),
-            version: version.into(),
-            api_version: kind.api_version.into(),
-            kind: kind.name.into(),
-            plural: kind.plural.into(),
-        };
-        match namespace.filter(|_| kind.is_namespaced) {
-            Some(namespace) => Api::namespaced_with(self.client(), namespace, &resource),
-            None => Api::all_with(self.client(), &resource),
-        }
-    }
-
     async fn list(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Row> {
-        let api = self.api(kind, namespace);
+        let api = api(self.client(), kind, namespace);
         let (mut rows, mut parameters) = (Vec::new(), ListParams::default().limit(PAGE));
         loop {
             let page = timeout(PAGE_TIMEOUT, api.list(&parameters)).await;
@@ -294,7 +307,8 @@ impl Sources {
     /// complete.
     async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
         let config = watcher::Config::default().timeout(WATCH_SECONDS);
-        let mut events = watcher::watcher(self.api(kind, self.namespace()), config).boxed();
+        let mut events =
+            watcher::watcher(api(with_start_timeout(self.client()), kind, self.namespace()), config).boxed();
         let mut listed = Vec::new();
         while let Some(event) = events.try_next().await? {
             match event {
@@ -308,5 +322,18 @@ impl Sources {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn watch_that_gets_no_response_is_reported() {
+        let hung = tower::service_fn(|_| std::future::pending::<kube::Result<http::Response<kube::client::Body>>>());
+        let sources = Sources::new(Client::new(hung, "a"), Some("a".into())).await;
+        let failed = timeout(2 * START_TIMEOUT, sources.watch(&NAMESPACES)).await;
+        assert!(matches!(failed, Ok(Err(_))), "{failed:?}");
     }
 }

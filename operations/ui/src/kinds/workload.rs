@@ -61,7 +61,9 @@ pub fn cron_job(row: Row, cron_job: &Value) -> Row {
         (_, true) => row.status(Level::Error, "Failing").why("its last run did not succeed"),
         _ => row.status(Level::Ok, "Scheduled"),
     };
-    row.with("schedule", spec.text(&["schedule"])).with("images", images(&spec["jobTemplate"]))
+    row.with("succeeded", status.text(&["lastSuccessfulTime"]))
+        .with("schedule", spec.text(&["schedule"]))
+        .with("images", images(&spec["jobTemplate"]))
 }
 
 fn images(object: &Value) -> Value {

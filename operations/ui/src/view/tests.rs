@@ -180,7 +180,7 @@ fn only_what_is_wrong_now_makes_a_workload_need_attention() {
     stopping["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:09:50Z");
     let starting = [object("Job", "1", "CronJob/c", none(), none()), object("Pod", "p", "Job/1", none(), none())];
     #[rustfmt::skip]
-    let cases: [(Vec<Value>, &[&str]); 13] = [
+    let cases: [(Vec<Value>, &[&str]); 14] = [
         (vec![updated], &[]),
         (vec![held(json!({"type": "OnDelete"})), stopping], &[]),
         (vec![held(json!({"rollingUpdate": {"partition": 1}})), failed("StatefulSet/w"), claim("z", "")],
@@ -193,6 +193,7 @@ fn only_what_is_wrong_now_makes_a_workload_need_attention() {
         (vec![cron(none(), none()), job("1", "Complete"), job("2", "Failed"), failed("Job/2")],
             &["CronJob c, Failing: its last Job 2 failed: no retries left; evicted"]),
         (vec![cron(none(), none()), job("1", "Failed"), job("2", "Complete")], &["Job 1, Failed: no retries left"]),
+        (vec![cron(none(), json!({"lastSuccessfulTime": NOW})), job("1", "Failed"), failed("Job/1")], &[]),
         (vec![cron(json!({"suspend": true}), none()), job("1", "Failed")], &["Job 1, Failed: no retries left"]),
         (vec![cron(none(), json!({"lastScheduleTime": NOW}))], &["CronJob c, Failing: its last run did not succeed"]),
         ([&[cron(none(), none())], &starting[..]].concat(), &["Job 1, Pending: waiting for the scheduler"]),

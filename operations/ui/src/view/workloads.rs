@@ -10,7 +10,7 @@ use crate::row::{Level, Place, Row, Rows};
 
 /// Returns the workloads that need attention, each with its cause. The pods in `rows` already have theirs.
 pub fn failing(rows: &Rows, causes: &Causes) -> Vec<Row> {
-    let mut last_jobs = Vec::from_iter(of_kind(rows, "Job").filter(|job| job.has_finished()));
+    let mut last_jobs = Vec::from_iter(of_kind(rows, "Job").filter(|job| job.has_finished() && !is_outdone(rows, job)));
     last_jobs.sort_by_key(|&job| job.text("created"));
     let last_jobs: HashMap<_, _> = last_jobs.into_iter().map(|job| (job.owner.as_str(), job)).collect();
     let mut pods = HashMap::<&str, Vec<&Row>>::new();
@@ -61,11 +61,16 @@ pub fn place(rows: &Rows, row: &Row) -> Option<Place> {
     let parent = owner(rows, row);
     let mut owners = parent.into_iter().chain(parent.and_then(|parent| owner(rows, parent)));
     match parent {
-        _ if owners.any(Row::needs_attention) => None,
+        _ if owners.any(Row::needs_attention) || is_outdone(rows, row) => None,
         Some(job) if job.has_finished() && row.text("deleted").is_empty() => None,
         Some(_) if row.has_finished() => Some(Place::Replaced),
         _ => Some(row.level.into()),
     }
+}
+
+/// Returns whether `row` is a finished Job whose CronJob has succeeded since. The Job of that run may have been deleted.
+fn is_outdone(rows: &Rows, row: &Row) -> bool {
+    row.has_finished() && owner(rows, row).is_some_and(|cron_job| cron_job.text("succeeded") > row.text("created"))
 }
 
 fn owner<'a>(rows: &'a Rows, row: &Row) -> Option<&'a Row> {
