@@ -23,12 +23,12 @@ apt_get() {
     return "$status"
 }
 
-# Succeeds unless the node archive is in use, or no repository has a program that the rpm requires, as on RHEL 10. A failure of dnf decides
+# Succeeds unless the node archive is in use, or no repository has a program that the rpm needs, as on RHEL 10. A failure of dnf decides
 # nothing: it could put the archive on a machine that is meant to have the rpm.
 takes_rpm() {
     if rpm --quiet --query xebec; then return 0; fi
     if [ -e /opt/xebec ]; then return 1; fi
-    for program in runc containerd; do
+    for program in runc containerd containernetworking-plugins; do
         if rpm --quiet --query --whatprovides "$program"; then continue; fi
         providers=$(dnf --quiet --assumeyes repoquery --whatprovides "$program" </dev/null) || fail "dnf cannot read its repositories"
         if [ -z "$providers" ]; then

@@ -119,12 +119,13 @@ fn installer_takes_the_node_archive_where_dnf_has_no_container_runtime() -> Resu
     let rpm = "dnf install --assumeyes ./xebec-1-1.";
     let archive = "dnf install --assumeyes container-selinux\n";
     for (installed, available, expected) in [
-        ("", "runc containerd", rpm),
-        ("runc", "containerd", rpm),
+        ("", "runc containerd containernetworking-plugins", rpm),
+        ("runc", "containerd containernetworking-plugins", rpm),
+        ("", "runc containerd", archive),
         ("xebec", "", rpm),
         ("", "containerd", archive),
         ("runc", "", archive),
-        ("archive", "runc containerd", archive),
+        ("archive", "runc containerd containernetworking-plugins", archive),
         ("", "unreachable", "dnf cannot read its repositories"),
     ] {
         let scratch = tempfile::tempdir()?;
