@@ -71,6 +71,7 @@ impl Endpoint {
             return Ok(());
         }
         eprintln!("Checking that nothing writes to the database, which takes at least {QUIET_PERIOD:?}.");
+        #[expect(clippy::disallowed_methods, reason = "only the passing of time shows that nobody writes")]
         std::thread::sleep(QUIET_PERIOD.saturating_sub(self.opened.elapsed()));
         let now = self.header()?.revision;
         let lasting = self.list(now, self.count(now)?, |entry| {
