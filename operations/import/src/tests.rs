@@ -84,8 +84,10 @@ fn import_keeps_the_backend_that_flannel_uses_and_the_embedded_registry() {
         ("--flannel-backend=none --flannel-backend=none", Some("vxlan"), "none"),
     ] {
         let line = json!(Vec::from_iter(["server", "--embedded-registry"].into_iter().chain(flags.split(' '))));
-        let annotations =
-            json!({"k3s.io/node-args": line.to_string(), "flannel.alpha.coreos.com/backend-type": in_use});
+        let mut annotations = json!({"k3s.io/node-args": line.to_string()});
+        if let Some(backend) = in_use {
+            annotations["flannel.alpha.coreos.com/backend-type"] = backend.into();
+        }
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a", "annotations": annotations}});
         let mut converter = converter();
         convert(&mut converter, "minions/a", node.to_string());
