@@ -54,6 +54,9 @@ struct Record {
     /// The last attempt, until one has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<Attempt>,
+    /// The revision of an attempt that the owner has overtaken, until the next attempt. A rollback leaves its hooks running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overtaken: Option<u64>,
     /// The data objects that the last upgrade has dropped, and that have stayed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kept: Vec<String>,
@@ -254,6 +257,7 @@ impl<'a> Charts<'a> {
             if let Some(status) = status.filter(|status| *status != "deployed") {
                 return Err(ChartError::Overtaken(status.to_owned()));
             }
+            record.overtaken = attempt.map(|own| own.revision);
         } else if current.is_none() || record.digest != digest {
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
@@ -286,7 +290,9 @@ impl<'a> Charts<'a> {
         let last = release.last_number(&self.api).await?;
         let attempt = record.attempt.as_ref().filter(|attempt| has_begun && last <= attempt.revision);
         let operation = self.prepare(release, current.as_ref(), attempt.is_some(), timeout).await?;
-        if let Some(failed) = release.last_failed(&self.api).await? {
+        if let Some(own) = record.attempt.as_ref().map(|own| own.revision).or(record.overtaken)
+            && let Some(failed) = release.unfinished(&self.api, own).await?
+        {
             hooks::wait(&self.client, &failed, attempt.is_none_or(|attempt| attempt.digest != digest)).await?;
         }
         let base = if operation == Operation::Upgrade { release.base(&self.api).await? } else { None };
@@ -297,6 +303,7 @@ impl<'a> Charts<'a> {
         let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
         inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
         (record.digest, record.attempt) = (String::new(), Some(Attempt { digest: digest.clone(), revision: last + 1 }));
+        record.overtaken = None;
         self.save(chart, record).await?;
         if !has_begun {
             self.set_status(chart, "Progressing", "").await?;

@@ -1,7 +1,7 @@
 //! Keeps Helm from starting a hook beside the one that a failed or interrupted attempt has left running (ADR 0168).
 
 use api_client::{Client, Verb, escape};
-use api_machinery::{ObjectExt, Status};
+use api_machinery::{ObjectExt, Status, label_value_errors};
 use serde_json::{Value, json};
 
 use super::error::ChartError;
@@ -43,7 +43,9 @@ async fn pods_of_job(api: &Api, id: &ObjectId) -> Result<Value, Status> {
 /// Returns whether pods of a Job are still ending. Helm does not wait for them when it deletes a hook that has failed.
 async fn is_ending(api: &Api, id: &ObjectId) -> Result<bool, Status> {
     let is_ending = |pod: &Value| pod.is_being_deleted() && pod.text(&["status", "phase"]) == "Running";
-    Ok(id.kind == "Job" && pods_of_job(api, id).await?.list(&["items"]).iter().any(is_ending))
+    // A Job whose name is too long for the label was never created.
+    let may_have_pods = id.kind == "Job" && label_value_errors(&id.name).is_empty();
+    Ok(may_have_pods && pods_of_job(api, id).await?.list(&["items"]).iter().any(is_ending))
 }
 
 /// Fails while a hook of `revision` has not ended. It deletes those that do not run, and with `is_obsolete` all.

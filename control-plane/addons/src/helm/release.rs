@@ -73,9 +73,9 @@ impl Release {
         }
     }
 
-    /// Returns the newest revision that has not succeeded. A rollback leaves its hooks running.
-    pub async fn last_failed(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
-        self.newest(api, "status in (failed,pending-install,pending-upgrade)").await
+    /// Returns the revision with this number, unless it has succeeded.
+    pub async fn unfinished(&self, api: &Api, number: u64) -> Result<Option<Revision>, ChartError> {
+        self.newest(api, &format!("version={number},status in (failed,pending-install,pending-upgrade)")).await
     }
 
     /// Returns once the release has a revision with this number.

@@ -29,7 +29,8 @@ pub fn read(document: &str) -> Option<Value> {
 fn fields(document: &str) -> Option<BTreeMap<String, String>> {
     let (mut fields, mut key) = (BTreeMap::<String, String>::new(), String::new());
     for line in document.lines() {
-        if line.contains(HIDDEN_BREAKS) {
+        // Helm begins another document at `---`, whatever follows.
+        if line.contains(HIDDEN_BREAKS) || line.starts_with("---") {
             return None;
         }
         let is_content = line.trim_start().starts_with(|first| first != '#');
@@ -84,6 +85,7 @@ mod tests {
             "a: b\u{2028}metadata: {name: b}",
             "a: b\rmetadata: {name: b}",
             "items: []",
+            "---#\n  metadata: {name: b}",
         ] {
             assert!(rendered(&format!("{HEAD}{INVALID}{rest}\n")).is_err(), "{rest}");
         }
