@@ -64,8 +64,8 @@ fn ca_hashes(file: &Path) -> Vec<[u8; 32]> {
 }
 
 /// Takes a master that has not finished its join out of the cluster, unless it may have a vote. Call it while the master still runs: a
-/// promotion at the last moment then costs no quorum.
-pub async fn withdraw(role: &Role) -> Result<()> {
+/// promotion at the last moment then costs no quorum. Returns whether the cluster had its member.
+pub async fn withdraw(role: &Role) -> Result<bool> {
     let url = role.master.as_deref().context("it has no --join")?;
     let [ca, certificate, key] =
         ["ca.crt", "admin.crt", "admin.key"].map(|name| role.data_dir.join("server/tls").join(name));
@@ -78,10 +78,10 @@ pub async fn withdraw(role: &Role) -> Result<()> {
     let is_local = |url: &String| masters::socket_address(url).is_some_and(|peer| machine::has_address(peer.ip()));
     let mut candidates = members.iter().filter(may_be_own).peekable();
     if candidates.peek().is_none() {
-        return Ok(());
+        return Ok(false);
     }
     let own = candidates.find(|member| member.peer_urls.iter().any(is_local)).context("its member is not known")?;
-    poll::until(Duration::ZERO, async || member::remove(&client, &own.id).await).await.map(drop)
+    poll::until(Duration::ZERO, async || member::remove(&client, &own.id).await).await.map(|_| true)
 }
 
 /// Returns whether the master in `data_dir` serves, and the one at `url` responds that it has no such member. A cluster that was restored

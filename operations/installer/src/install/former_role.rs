@@ -22,6 +22,8 @@ pub struct FormerRole {
     /// What `DATA_DIR/server` held before this installation.
     files_of_server: Vec<PathBuf>,
     record: PathBuf,
+    /// Whether the datastore existed when this command began.
+    had_store: bool,
 }
 
 impl FormerRole {
@@ -34,8 +36,9 @@ impl FormerRole {
         let record = role.data_dir.join(RECORD);
         let recorded = fs::read(&record).ok().and_then(|json| serde_json::from_slice(&json).ok());
         let recorded = recorded.filter(|_| role.service.config_file().exists());
-        let found =
-            Some(Self { service: former, files_of_server: recorded.unwrap_or_else(|| files_of_server(role)), record });
+        let files_of_server = recorded.unwrap_or_else(|| files_of_server(role));
+        let had_store = role.data_dir.join(role.service.marker()).exists();
+        let found = Some(Self { service: former, files_of_server, record, had_store });
         if !former.has_joined() {
             return Ok(found);
         }
@@ -130,7 +133,10 @@ impl FormerRole {
             }
             init.restart()?;
         }
-        membership::withdraw(role).await.context("it cannot leave the cluster")
+        let is_removed = membership::withdraw(role).await.context("it cannot leave the cluster")?;
+        // After a killed command, the master may have joined by itself, and have served since.
+        ensure!(is_removed || !self.had_store, "its datastore is older than this command");
+        Ok(())
     }
 }
 
