@@ -47,6 +47,8 @@ pub fn job(row: Row, job: &Value) -> Row {
         None if count("ready") == 0 => row.status(Level::Warning, "Pending"),
         None => row.status(Level::Ok, "Running"),
     };
+    let changes = job.list(&["status", "conditions"]).iter().map(|condition| condition.text(&["lastTransitionTime"]));
+    let row = row.with("changed", changes.max().unwrap_or_default());
     let completions = job.number(&["spec", "completions"]).unwrap_or(1);
     row.with("ready", format!("{}/{completions}", count("succeeded"))).with("images", images(job))
 }

@@ -70,7 +70,9 @@ pub fn place(rows: &Rows, row: &Row) -> Option<Place> {
 
 /// Returns whether `row` is a finished Job whose CronJob has succeeded since. The Job of that run may have been deleted.
 fn is_outdone(rows: &Rows, row: &Row) -> bool {
-    row.has_finished() && owner(rows, row).is_some_and(|cron_job| cron_job.text("succeeded") > row.text("created"))
+    row.kind == "Job"
+        && row.has_finished()
+        && owner(rows, row).is_some_and(|cron_job| cron_job.text("succeeded") > row.text("changed"))
 }
 
 fn owner<'a>(rows: &'a Rows, row: &Row) -> Option<&'a Row> {

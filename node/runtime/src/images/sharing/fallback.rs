@@ -1,6 +1,7 @@
 //! Pulls an image from the other nodes alone, after the pull from its registry has failed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_cri::v1::{Image, PodSandboxConfig};
 use tonic::Status;
@@ -13,6 +14,9 @@ use crate::images::pull::PullRecords;
 
 /// The words with which containerd reports that a registry gave no HTTP response.
 const NO_RESPONSE: &str = "failed to do request";
+/// How long a fallback waits for the other pulls of its repository, which delays those that come later. A pull that is about to fail
+/// because packets are dropped takes up to two minutes.
+const TURN_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The other nodes, as a pull needs them.
 #[dyn_async::dyn_async]
@@ -86,7 +90,9 @@ impl<'a> Fallback<'a> {
             return Ok(None);
         };
         let by_digest = format!("{name}@{}", resolved.reference);
-        let _alone = sharing.turn(&name).write_owned().await;
+        let Ok(_alone) = tokio::time::timeout(TURN_TIMEOUT, sharing.turn(&name).write_owned()).await else {
+            return Ok(None);
+        };
         sharing.fallbacks.lock().push(resolved.clone());
         let _running = Running(sharing, resolved);
         let id = cri.pull_image(&by_digest, None, sandbox).await?;
