@@ -5,6 +5,7 @@
 //!
 //! Upstream: `pkg/controller/deployment`.
 
+mod last_writes;
 mod plan;
 mod postponed;
 mod revision;
@@ -27,6 +28,7 @@ use crate::support::{
     Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_objects, controller_of, is_controlled_by,
     is_namespace_terminating, is_terminal, owned_and_orphans, resolve, route_dependents,
 };
+use last_writes::LastWrites;
 use plan::{Scale, Strategy};
 use postponed::Postponed;
 use status::{Progress, Reporter};
@@ -56,6 +58,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         queue: queue.clone(),
         batcher,
         postponed: Postponed::default(),
+        last_writes: LastWrites::default(),
         deployments,
         replica_sets,
         pods,
@@ -93,6 +96,7 @@ struct DeploymentController {
     queue: Queue,
     batcher: Batcher,
     postponed: Postponed,
+    last_writes: LastWrites,
     deployments: Informer<Deployment>,
     replica_sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
@@ -129,6 +133,7 @@ impl Controller for DeploymentController {
         let Some(deployment) = self.deployments.get(key) else {
             self.batcher.forget(key);
             self.postponed.forget(key);
+            self.last_writes.forget(key);
             return Ok(());
         };
         let selector = selector(&deployment)?;
@@ -251,6 +256,7 @@ impl DeploymentController {
                 continue;
             };
             let updated = self.context.client.update(&changed).await?;
+            self.last_writes.remember(&rollout.deployment, &updated);
             if from != step.to {
                 let direction = if from < step.to { "up" } else { "down" };
                 let message = format!("Scaled {direction} replica set {} from {from} to {}", set.name(), step.to);
@@ -303,6 +309,9 @@ impl DeploymentController {
         if rollout.new.is_some() {
             return Ok(());
         }
+        if self.last_writes.are_missing(&rollout.deployment, &rollout.old, &self.context.client).await? {
+            return Err(Error::NotReady("the informer does not show the last change of a ReplicaSet yet".into()));
+        }
         let set = revision::new_replica_set(&rollout.deployment, &rollout.old)?;
         let namespace = rollout.deployment.namespace().to_owned();
         let reporter = Reporter::new(self.context.now());
@@ -317,6 +326,7 @@ impl DeploymentController {
                 return Err(status.into());
             }
         };
+        self.last_writes.remember(&rollout.deployment, &created);
         if plan::size(&created) > 0 {
             let message = format!("Scaled up replica set {} from 0 to {}", created.name(), plan::size(&created));
             self.event(&rollout.deployment, EventType::Normal, "ScalingReplicaSet", message);

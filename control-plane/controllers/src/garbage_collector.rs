@@ -221,10 +221,14 @@ impl GarbageCollector {
     }
 
     async fn orphan_dependents(&self, owner: &Node) -> Outcome {
-        let dependents: Vec<Identity> = {
+        let mut dependents: Vec<Identity> = {
             let graph = self.observed.graph.lock();
             graph.dependents(owner).map(|n| n.identity.clone()).collect()
         };
+        // A dependent that the watches have not shown yet would be deleted when they do, so the API is asked for those that hold data.
+        if owner.identity.kind == "StatefulSet" {
+            dependents.extend(self.objects.claims_of(&owner.identity).await?);
+        }
         let mut outcome = Ok(());
         for dependent in &dependents {
             outcome = outcome.and(self.orphan(dependent, &owner.identity).await);

@@ -36,6 +36,21 @@ impl Objects {
         Ok(self.get_as(&self.resource(object)?, object).await?)
     }
 
+    /// Returns the PersistentVolumeClaims that name `owner`.
+    pub(super) async fn claims_of(&self, owner: &Identity) -> Outcome<Vec<Identity>> {
+        let path = format!("/api/v1/namespaces/{}/persistentvolumeclaims", owner.namespace);
+        let mut claims = resources::list(&self.client, path).await?;
+        claims.retain(|claim| claim.owner_references.iter().any(|reference| reference.uid == owner.uid));
+        let identity = |Metadata { namespace, name, uid, .. }| Identity {
+            group: String::new(),
+            kind: "PersistentVolumeClaim".into(),
+            namespace,
+            name,
+            uid,
+        };
+        Ok(claims.into_iter().map(identity).collect())
+    }
+
     /// Looks up an owner through the API.
     ///
     /// # Errors

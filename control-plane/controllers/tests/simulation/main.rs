@@ -22,6 +22,8 @@ use tokio::runtime::Builder;
 
 const TEST: &str = "rules_hold_for_every_seed";
 const SEEDS: Range<u64> = 0..8;
+/// Seeds in which an informer lags behind a new ReplicaSet, and behind a claim whose StatefulSet orphans it.
+const RARE_SEEDS: [u64; 2] = [3216, 3513];
 /// The time of day at which every simulation begins, since 1970.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// The virtual time between two looks at whether the user has finished.
@@ -64,13 +66,13 @@ fn rules_hold_for_every_seed() {
         let (seed, pki) = (seed.parse().expect("a seed"), server::pki(keys.as_ref()));
         return std::thread::spawn(move || simulate(seed, &pki)).join().expect("no panic");
     }
-    let seeds = std::env::var("SIM_SEEDS").map_or(SEEDS, |text| {
+    let seeds = std::env::var("SIM_SEEDS").map_or(Vec::from_iter(SEEDS.chain(RARE_SEEDS)), |text| {
         let (from, to) = text.split_once("..").expect("FROM..TO");
-        from.parse().expect("a seed")..to.parse().expect("a seed")
+        Vec::from_iter(from.parse().expect("a seed")..to.parse().expect("a seed"))
     });
     let keys = tempfile::tempdir().expect("a directory");
     let fails = |seed: &u64| run(*seed, keys.path()).inspect_err(|log| println!("{log}")).is_err();
-    let failed = Vec::from_iter(seeds.filter(fails));
+    let failed = Vec::from_iter(seeds.into_iter().filter(fails));
     assert!(failed.is_empty(), "these seeds failed, and SIM_SEEDS=N..N+1 replays one: {failed:?}");
 }
 
