@@ -15,7 +15,7 @@ use crate::images::pull::PullRecords;
 /// The words with which containerd reports that a registry gave no HTTP response.
 const NO_RESPONSE: &str = "failed to do request";
 /// How long a fallback waits for the other pulls of its repository, which delays those that come later. A pull that is about to fail
-/// because packets are dropped takes up to two minutes.
+/// because packets are dropped can last two minutes.
 const TURN_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The other nodes, as a pull needs them.
