@@ -7,7 +7,6 @@ pub mod autoscaling;
 pub mod certificate;
 mod cluster;
 pub mod continuous_backup;
-pub mod convert_data;
 pub mod envtest;
 #[cfg(test)]
 mod etcd_tests;
@@ -91,11 +90,6 @@ pub enum Command {
     /// Connects to the machines over SSH, checks that the new version runs on each, and saves a snapshot. Stops when a health check
     /// fails; a machine that does not become healthy is rolled back. Containers keep running.
     Upgrade(upgrade::UpgradeArgs),
-    /// Convert the datastore of a stopped master, witness or store for another version.
-    ///
-    /// Version 0.4 needs this before it opens data of 0.5; `xebec upgrade` does it by itself. Objects and history stay the same, and an
-    /// interrupted conversion leaves the data as it was. Run it as root, or as the user who owns the data.
-    ConvertData(convert_data::ConvertDataArgs),
     /// Run a master (control-plane node): datastore, API server, scheduler, controllers and a node agent.
     ///
     /// The first start generates the cluster's certificates and prints the path of the admin kubeconfig. All state is stored under

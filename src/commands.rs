@@ -6,7 +6,6 @@ mod certificate;
 mod check;
 mod cluster_dns;
 mod completion;
-mod convert_data;
 mod ctr;
 mod envtest;
 mod etcd_client;
@@ -74,7 +73,6 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::CheckUpgrade { from, to, objects } => {
             runtime()?.block_on(installer::upgrade::check(&from, &to, objects))
         }
-        Command::ConvertData(args) => convert_data::run(&args),
         Command::Halt(args) => runtime()?.block_on(installer::halt::run(&args.data_dir, args.purge)),
         Command::Ctr(args) => ctr::run("ctr", "the package containerd", args),
         Command::Crictl(args) => ctr::run("crictl", "a release of kubernetes-sigs/cri-tools", args),

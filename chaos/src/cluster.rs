@@ -223,21 +223,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Restarts the member or agent on `host` with the newer or the older Xebec binary, and returns its name. Before a rollback to the
-    /// older binary, it converts a member's data to the older format.
+    /// Restarts the member or agent on `host` with the newer or the older Xebec binary, and returns its name.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
-        let needs_older_format = !newer && !self.has_compact_format().await;
         let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
         let member = member.context("no such host")?;
         member.stop(STOP_LIMIT).await?;
-        if needs_older_format
-            && let Some(program) = self.setting.upgrade_to.as_ref().filter(|_| member.upgraded)
-            && member.has_compact_data()
-        {
-            let mut command = tokio::process::Command::new(program);
-            command.args(["convert-data", "--to=0.4", "--data-dir"]);
-            testbed::output_async(command.arg(member.data())).await?;
-        }
         member.upgraded = newer;
         let name = member.name.clone();
         if let Some(agent) = host.checked_sub(self.members.len()) {

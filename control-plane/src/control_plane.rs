@@ -98,7 +98,6 @@ async fn maintain(
     stop: CancellationToken,
 ) {
     let BootstrapObjects { admin, config, reader, .. } = &rotation.objects;
-    network_policies::log_stored(reader.as_ref(), config.settings().network_policy);
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
         check("ca-rotation").keep_running(stop.clone(), || {

@@ -207,17 +207,3 @@ async fn catch_up(reader: &dyn ObjectReader) -> Result<(), Status> {
     let read = timeout(HEARTBEAT_INTERVAL, read).await.map_err(late)?;
     read.map(drop)
 }
-
-/// Logs whether the stored NetworkPolicies are enforced. Versions up to 0.2 only stored them, so a user who upgrades must be able to find
-/// out why traffic has stopped.
-pub(crate) fn log_stored(reader: &dyn ObjectReader, are_enforced: bool) {
-    let count = reader.count(POLICIES.0, POLICIES.1, None);
-    match (count, are_enforced) {
-        (0, _) => {}
-        (_, true) => tracing::info!(
-            count,
-            "stored NetworkPolicies are enforced, unlike in versions up to 0.2; see `xebec explain-connection`"
-        ),
-        (_, false) => tracing::info!(count, "stored NetworkPolicies are left to another network plugin"),
-    }
-}

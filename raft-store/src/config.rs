@@ -126,7 +126,7 @@ pub struct Options {
     /// own state, it announces its new address at these URLs.
     pub known_peer_urls: Vec<String>,
     /// How long all members must have run a version that reads the newest data format before an existing directory is upgraded to that
-    /// format; by default an hour. Version 0.4 then opens the directory only after [`crate::downgrade_data`].
+    /// format; by default an hour.
     pub format_delay: Option<Duration>,
 }
 

@@ -166,7 +166,7 @@ impl DataDir {
 
     /// Returns whether the directory `path` holds a member's data, which its identity file shows.
     pub fn has_identity(path: &Path) -> bool {
-        path.join(IDENTITY).exists()
+        identity_file(path).exists()
     }
 
     /// Returns the locked file. The directory stays locked for as long as anybody holds it.
@@ -282,21 +282,6 @@ impl DataDir {
         Ok(())
     }
 
-    /// Downgrades the data directory's format, and switches to the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`].
-    ///
-    /// That state and that log must be durable. They must contain nothing that needs [`COMPACT_FORMAT`]: no compressed log records, and no
-    /// state rows that only refer to a value. After an error it is unknown whether the old or the new data is in effect.
-    pub fn adopt_expanded(&self, auth: &AuthRows) -> io::Result<()> {
-        let mut current = self.current.lock();
-        let mut next = *current;
-        next.format = if auth.version > 0 { AUTH_FORMAT } else { FORMAT };
-        next.state_generation += 1;
-        next.log_generation += 1;
-        write_identity(&self.path, &next)?;
-        *current = next;
-        Ok(())
-    }
-
     /// Gives the data directory the cluster id and member id of `new`, and switches it to the state in [`DataDir::next_state`] and the log
     /// in [`DataDir::next_log`]. Both must be durable. Call it while neither is open, and open the data directory again afterwards.
     pub fn adopt_identity(self, new: Identity) -> io::Result<()> {
@@ -314,6 +299,11 @@ impl DataDir {
     pub fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
+}
+
+/// Returns the file whose presence means that the directory `path` holds a member's data.
+pub fn identity_file(path: &Path) -> PathBuf {
+    path.join(IDENTITY)
 }
 
 /// Creates the directory and its parents durably, so that they survive a power loss.

@@ -47,7 +47,7 @@ pub struct MemberHealth {
     /// for space.
     pub missing_bytes: u64,
     /// The number of additional bytes of disk space that the member would need if it had to receive the leader's state, as after a long
-    /// outage. It is 0 if the member has enough, or runs version 0.5.
+    /// outage. It is 0 if the member has enough.
     pub copy_shortage_bytes: u64,
     /// The latest occasions on which the member found its own data wrong and replaced it, oldest first.
     pub repairs: Vec<Repair>,

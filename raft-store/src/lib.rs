@@ -28,7 +28,7 @@
 //! `store.json` (ADR 0012).
 //!
 //! **The on-disk format** of log and state is local to each member (ADR 0151): messages, snapshots and hashes hold whole values.
-//! `raft::format` upgrades the format, and `restore::convert` downgrades it for version 0.4.
+//! `raft::format` upgrades the format.
 //!
 //! **A full disk** is a local condition that is not replicated (ADR 0062): `disk` holds a reserve of space, and `store::disk_monitor`
 //! transfers leadership.
@@ -79,7 +79,7 @@ mod watch;
 
 pub use self::health::{Health, MemberHealth, Repair};
 pub use config::{Bootstrap, Config, OpenError, Options};
-pub use data_dir::cluster_id_in;
+pub use data_dir::{cluster_id_in, identity_file};
 pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};
@@ -88,21 +88,11 @@ pub use mvcc::auth::AuthRows;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use repair::restart_wanted;
 pub use restore::{
-    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, downgrade_data, force_new_cluster,
-    force_new_cluster_accepting_loss, restore, restore_and_advance, restore_with, snapshot_status, upgrade_data,
+    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, force_new_cluster,
+    force_new_cluster_accepting_loss, restore, restore_and_advance, restore_with, snapshot_status,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};
 pub use survey::{MemberSurvey, survey};
 pub use types::*;
 pub use watch::Watcher;
-
-/// An alias for [`ResponsePermit`], under the name that it had in version 0.2.
-#[deprecated(note = "renamed to `ResponsePermit`")]
-pub type Room = ResponsePermit;
-
-/// An alias for [`wait_for_descriptor`], under the name that it had in version 0.2.
-#[deprecated(note = "renamed to `wait_for_descriptor`")]
-pub async fn place_for(stream: std::net::TcpStream) -> std::net::TcpStream {
-    wait_for_descriptor(stream).await
-}

@@ -284,15 +284,3 @@ pub const REPAIRS_KEPT: usize = 8;
 pub const OLD_DATA_KEPT: usize = 3;
 /// The maximum number of linearizable reads that are queued for a read-index round. Further reads wait to enter the queue.
 pub const MAX_QUEUED_READS: usize = 16_384;
-
-/// An alias for [`MAX_TXN_RESPONSE_BYTES`], under the name that it had in version 0.2.
-#[deprecated(note = "renamed to `MAX_TXN_RESPONSE_BYTES`")]
-pub const MAX_TXN_ANSWER_BYTES: usize = MAX_TXN_RESPONSE_BYTES;
-
-/// An alias for [`TXN_RESPONSES_BYTES`], under the name that it had in version 0.2.
-#[deprecated(note = "renamed to `TXN_RESPONSES_BYTES`")]
-pub const TXN_ANSWERS_BYTES: usize = TXN_RESPONSES_BYTES;
-
-/// An alias for [`PEER_HELLO_BYTES`], under the name that it had in version 0.2.
-#[deprecated(note = "renamed to `PEER_HELLO_BYTES`")]
-pub const PEER_GREETING_BYTES: usize = PEER_HELLO_BYTES;

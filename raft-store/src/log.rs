@@ -1,14 +1,16 @@
 //! The Raft log on disk: append-only segments, one flusher thread, and one `fdatasync` for all pending writes (group commit).
 //!
 //! `record` and `compression` are the format, `segment` manages the files, `spare` preallocates them, `appender` writes to the last one,
-//! `recover` reads the log at a start, `flusher` is the only writer, `storage` is the interface to openraft, and `rewrite` copies a log for
-//! version 0.4. This module must not know what the entries mean.
+//! `recover` reads the log at a start, `flusher` is the only writer, and `storage` is the interface to openraft.
+//! This module must not know what the entries mean.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/wal`.
 
 mod align;
 mod appender;
 mod compression;
+#[cfg(test)]
+mod compression_test;
 pub mod entry;
 mod flusher;
 mod fuzzing;
@@ -19,7 +21,6 @@ mod record;
 mod recover;
 #[cfg(test)]
 mod recover_test;
-mod rewrite;
 mod segment;
 mod spare;
 mod state;

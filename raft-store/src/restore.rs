@@ -5,7 +5,6 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/bootstrap.go`.
 
-mod convert;
 mod loader;
 mod stopped;
 
@@ -26,7 +25,6 @@ use crate::raft::{LogId, MemberInfo, Membership, StoredMembership, list_members,
 use crate::snapshot::{self, SnapshotError};
 use crate::{SnapshotStatus, limits};
 
-pub use convert::{downgrade_data, upgrade_data};
 pub use loader::{Loader, restore_with};
 pub use stopped::{NewCluster, Predecessor, StoppedMember, force_new_cluster, force_new_cluster_accepting_loss};
 

@@ -225,16 +225,6 @@ impl Store {
         }
     }
 
-    /// An alias for [`Self::txn_with_permit`], under the name that it had in version 0.2.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Self::txn`].
-    #[deprecated(note = "renamed to `txn_with_permit`")]
-    pub async fn txn_with_room(&self, request: TxnRequest) -> Result<(TxnResponse, ResponsePermit), Error> {
-        self.txn_with_permit(request).await
-    }
-
     /// Rejects a transaction whose response would be too large, and waits for a memory permit if the response is large.
     async fn acquire_permit(&self, request: &TxnRequest) -> Result<ResponsePermit, Error> {
         let bytes = {

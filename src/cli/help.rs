@@ -8,7 +8,7 @@ use super::Cli;
 const GROUPS: [(&str, &str); 6] = [
     ("Set up", "check install kubeconfig token upgrade import migrate uninstall"),
     ("Diagnose", "status history ui report explain-connection ctr crictl"),
-    ("Maintain", "undo member snapshot cluster certificate secrets-encrypt convert-data halt"),
+    ("Maintain", "undo member snapshot cluster certificate secrets-encrypt halt"),
     ("Run in the foreground", "server agent witness store"),
     ("Test", "run envtest"),
     ("Other", "completion version"),
@@ -36,7 +36,6 @@ xebec check agent --server https://192.0.2.11:6443 --token TOKEN
 xebec check witness --join https://192.0.2.11:6443 --token TOKEN
 xebec uninstall
 xebec upgrade ./xebec
-xebec convert-data --to 0.4
 xebec server --data-dir /srv/xebec --tls-san cluster.example.com
 xebec server --join https://192.0.2.11:6443 --token TOKEN
 xebec agent --server https://192.0.2.11:6443 --token TOKEN

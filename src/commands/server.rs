@@ -304,12 +304,12 @@ async fn start(
     let front = etcd_front(args, resolved, &store, tls, lifetime).await?;
     let (name, health) = (&resolved.node_name, &resolved.health);
     monitor_disk(&store, args, health, lifetime);
-    let (versions, keys) = catch_up(resolved, &store, server, &pki).await?;
+    let keys = catch_up(resolved, &store, server, &pki).await?;
     if keys.is_restart_due() {
         return Ok(None);
     }
-    let record = settings::decide(&store, &args.master_options(), name, opened.settings, &versions).await?;
-    let caught_up = CaughtUp { store, pki, front, versions, keys, record };
+    let record = settings::decide(&store, &args.master_options(), name, opened.settings).await?;
+    let caught_up = CaughtUp { store, pki, front, keys, record };
     start_serving(args, resolved, server, caught_up, lifetime).await.map(Some)
 }
 
@@ -318,7 +318,6 @@ struct CaughtUp {
     store: Store,
     pki: Pki,
     front: Front,
-    versions: masters::Versions,
     keys: Keys,
     record: settings::Record,
 }
@@ -327,7 +326,7 @@ async fn start_serving(
     args: &ServerArgs,
     resolved: &ResolvedConfig,
     server: &Path,
-    CaughtUp { store, pki, front, versions, keys, record }: CaughtUp,
+    CaughtUp { store, pki, front, keys, record }: CaughtUp,
     lifetime: &Lifetime,
 ) -> Result<Running> {
     let (name, health) = (&resolved.node_name, &resolved.health);
@@ -348,7 +347,6 @@ async fn start_serving(
     config.local_storage &= !record.disable_local_storage;
     let extension = masters::Masters {
         living: living.clone(),
-        versions: versions.clone(),
         snapshots,
         pki: pki.clone(),
         keys: keys.clone(),
@@ -360,7 +358,7 @@ async fn start_serving(
     let history = journal::prepare(args, &store, &mut extensions);
     let issuer = pre_shared::prepare(&keys, &args.master_options(), &mut extensions).await?;
     keys.publish().await?;
-    let embedded = Arc::new(EmbeddedStore::new(store.clone(), versions));
+    let embedded = Arc::new(EmbeddedStore::new(store.clone()));
     let terms = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
     let control_plane =
         ControlPlane::start(config, pki.clone(), embedded, terms.clone(), living.clone(), extensions).await?;
@@ -539,12 +537,12 @@ async fn catch_up(
     store: &Store,
     server: &Path,
     pki: &Pki,
-) -> Result<(masters::Versions, Keys)> {
+) -> Result<Keys> {
     let (name, health) = (&resolved.node_name, &resolved.health);
     masters::quorum::wait(store, health).await;
     masters::clear_obsolete_alarms(store).await;
-    let versions = masters::Versions::negotiate(store, name, health).await?;
-    Ok((versions, Keys::open(store.clone(), server.to_owned(), pki.clone(), health).await?))
+    masters::check_versions(store, name).await?;
+    Ok(Keys::open(store.clone(), server.to_owned(), pki.clone(), health).await?)
 }
 
 /// Serves etcd's API to clients on other machines that have a certificate of the store's CA.

@@ -10,7 +10,7 @@ use machine::health_socket;
 use machine::process::{StopSignals, notify_ready, notify_stopping};
 use machine::service::Service;
 use masters::witness::{Heartbeat, JOIN_AGAIN, Joined, quorum_check};
-use masters::{Versions, data_dir};
+use masters::data_dir;
 use raft_store::Store;
 
 use crate::cli::witness::WitnessArgs;
@@ -98,7 +98,7 @@ async fn announce(args: &WitnessArgs, store: &Store, name: &str, health: &Health
         health.changed_from(&health.problems()).await;
     }
     store.verified().await;
-    let _versions = Versions::negotiate(store, name, health).await?;
+    masters::check_versions(store, name).await?;
     data_dir::record_version(&args.data_dir, "witness")?;
     notify_ready();
     tracing::info!("xebec witness is ready");

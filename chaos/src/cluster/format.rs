@@ -1,7 +1,7 @@
 //! Checks a standalone store's files for evidence that it uses data format 3 (ADR 0151). This ensures that the injected faults also hit
 //! that format's features: compressed log records, and database rows that refer to another row for their value.
 //!
-//! Programs without that format, such as etcd and Xebec 0.4, pass these checks.
+//! etcd passes these checks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use testbed::flags;
-use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, Member};
@@ -46,7 +45,7 @@ impl Cluster {
         let blobs = files(&member.data(), "state", "blob");
         let families: BTreeSet<_> = blobs.iter().filter_map(|blob| family_of(blob)).collect();
         ensure!(
-            families.len() == 1 || !self.has_compact_format().await,
+            families.len() == 1 || !flags::is_xebec(&self.setting.program),
             "{} has large values in the column families {families:?}, and not in exactly one",
             member.name
         );
@@ -55,7 +54,7 @@ impl Cluster {
 
     async fn await_evidence(&self, number: usize, what: &str, has: fn(&Member) -> bool) -> Result<()> {
         let (member, deadline) = (&self.members[number], Instant::now() + WAIT_TIMEOUT);
-        let is_expected = self.has_compact_format().await;
+        let is_expected = flags::is_xebec(&self.setting.program);
         while is_expected && !has(member) {
             ensure!(Instant::now() < deadline, "{} lacks {what}", member.name);
             sleep(Duration::from_millis(100)).await;
@@ -63,12 +62,6 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn has_compact_format(&self) -> bool {
-        let program = &self.setting.program;
-        let mut help = Command::new(program);
-        help.args(["convert-data", "--help"]);
-        flags::is_xebec(program) && help.output().await.is_ok_and(|it| it.status.success())
-    }
 }
 
 /// Returns the files with this extension in all generations of the store's `part`, which is `log` or `state`.

@@ -102,15 +102,8 @@ impl Query {
     /// that is `None`.
     pub fn url(&self, namespace: Option<&str>, route: &str) -> String {
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
-        // A master of 0.4 knows only `resource` and `name`, and rejects a list of IDs.
-        let (single, several) = match self.objects.as_slice() {
-            [single] => (Some(single), &[][..]),
-            several => (None, several),
-        };
         let ids = Vec::from_iter(self.changes.iter().map(u64::to_string));
         let pairs = [
-            ("resource", single.map(|object| object.types.clone())),
-            ("name", single.and_then(|object| object.name.clone())),
             ("change", (!ids.is_empty()).then(|| ids.join(","))),
             ("user", self.user.clone()),
             ("all", flag(self.all)),
@@ -125,7 +118,7 @@ impl Query {
         ];
         let pairs = pairs
             .into_iter()
-            .chain(several.iter().map(|one| ("object", Some(one.to_string()))))
+            .chain(self.objects.iter().map(|one| ("object", Some(one.to_string()))))
             .filter_map(|(key, text)| Some(format!("{key}={}", escape(&text?))));
         let namespace = namespace.map(|name| format!("/namespaces/{}", escape(name)));
         format!("{PATH}{}/{route}?{}", namespace.unwrap_or_default(), Vec::from_iter(pairs).join("&"))

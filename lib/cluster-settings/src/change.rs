@@ -91,12 +91,6 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Returns whether the cluster CIDR or the mask of new nodes differs from `before` in an IP family that was already in use.
-    pub fn resizes_pod_ranges(&self, before: &Self) -> bool {
-        let mut pairs = before.cluster_cidrs.iter().zip(&self.cluster_cidrs);
-        pairs.any(|(old, new)| old != new || before.node_mask(old) != self.node_mask(new))
-    }
-
     /// Returns the flag and the value of the nodes' mask in the IP family of `cidr`.
     pub(crate) fn node_mask(&self, cidr: &IpNet) -> (&'static str, u8) {
         match cidr {

@@ -159,19 +159,6 @@ fn cluster_cidr_widens_in_each_family_but_never_narrows_or_moves() {
 }
 
 #[test]
-fn only_a_change_in_a_family_in_use_resizes_the_pod_ranges() {
-    let before = new("cluster-cidr=10.50.0.0/16").unwrap();
-    for (flags, expected) in [
-        ("cluster-cidr=10.50.0.0/15", true),
-        ("node-cidr-mask-size-ipv4=22", true),
-        ("cluster-cidr=10.50.0.0/16,fd42::/56 node-cidr-mask-size-ipv6=80", false),
-    ] {
-        let after = before.with_flags(&values(flags), &Values::new()).unwrap();
-        assert_eq!(after.resizes_pod_ranges(&before), expected, "{flags}");
-    }
-}
-
-#[test]
 fn cluster_cidr_does_not_grow_over_addresses_in_use() {
     let before = new("cluster-cidr=10.50.0.0/16").unwrap();
     let after = new("cluster-cidr=10.50.0.0/15").unwrap();

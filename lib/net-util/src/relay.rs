@@ -36,8 +36,7 @@ pub async fn join(a: impl AsyncRead + AsyncWrite, b: impl AsyncRead + AsyncWrite
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, broke: &Notify) {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let report = |error: &std::io::Error| {
-        // Earlier releases accept this name in `--log-level`.
-        tracing::debug!(target: "relay", %error, "one side of a proxied connection failed");
+        tracing::debug!(%error, "one side of a proxied connection failed");
         broke.notify_one();
     };
     let mut delivers = true;

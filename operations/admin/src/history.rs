@@ -97,9 +97,6 @@ fn explained(error: kube::Error) -> anyhow::Error {
             status.message = output::printable(&status.message);
             kube::Error::Api(status).into()
         }
-        kube::Error::Api(status) if status.code == 404 => {
-            anyhow!("this cluster keeps no history: that needs masters of Xebec 0.4 or later")
-        }
         kube::Error::Api(status) => anyhow!("{}", output::printable(&status.message)),
         error => anyhow!(error).context("the API does not respond"),
     }

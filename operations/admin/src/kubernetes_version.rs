@@ -10,7 +10,7 @@ use features::KubernetesVersion;
 use http::Request;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
-use masters::kubernetes_version::{Change, Listing, PATH, SINCE};
+use masters::kubernetes_version::{Change, Listing, PATH};
 use masters::version;
 
 use crate::cluster::{ClusterAccess, Connection};
@@ -31,9 +31,7 @@ pub struct Options {
 
 pub async fn run(options: Options) -> Result<()> {
     let client = options.cluster.client().await?;
-    let mut listing = get(&client)
-        .await?
-        .with_context(|| format!("this command needs masters of Xebec {SINCE} or later: run `xebec upgrade` first"))?;
+    let mut listing = get(&client).await?;
     if let Some(version) = options.version {
         let dry_run = options.dry_run;
         let body = serde_json::to_vec(&Change { version, dry_run })?;
@@ -55,14 +53,12 @@ pub async fn run(options: Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns the cluster's Kubernetes version and the state of its masters, or `None` if the master is too old to support a choice of
-/// versions.
-pub async fn get(client: &Client) -> Result<Option<Listing>> {
+/// Returns the cluster's Kubernetes version and the state of its masters.
+pub async fn get(client: &Client) -> Result<Listing> {
     match client.request(Request::get(PATH).body(Vec::new())?).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         Err(error) if node::is_unavailable(&error) => bail!(error),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
-        response => response.map(Some).context("the API does not respond"),
+        response => response.context("the API does not respond"),
     }
 }
 
@@ -74,7 +70,6 @@ async fn wait(options: &Options, version: KubernetesVersion) -> Result<Listing> 
     let mut announced = Vec::new();
     let masters = every(POLL, options.timeout, async || {
         let listing = get(&connect().await?).await?;
-        let listing = listing.context("the responding master is too old")?;
         for master in listing.masters.iter().filter(|master| master.restarting) {
             if !announced.contains(&master.name) {
                 eprintln!("{}: restarting with Kubernetes {}", master.name, listing.version);

@@ -55,7 +55,7 @@ pub struct Own {
     /// The digests of the settings that all masters must share, keyed by flag name.
     pub settings: Option<BTreeMap<String, String>>,
     pub snapshots: Option<masters::backups::Report>,
-    /// The cluster's redundancy as this master sees it. Masters before 0.4 report none.
+    /// The cluster's redundancy as this master sees it.
     pub redundancy: Option<masters::redundancy::Redundancy>,
 }
 

@@ -78,12 +78,7 @@ pub async fn rotate(client: &kube::Client, new_token: Option<String>, agent: boo
             (Request::put(path).body(text.into_bytes())?, "changed")
         }
     };
-    match client.request_text(request).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => {
-            bail!("pre-shared tokens need masters of version 0.4 or later")
-        }
-        response => response?,
-    };
+    client.request_text(request).await?;
     println!("The pre-shared token is {done}. Machines that have joined are not affected.");
     if !agent {
         println!("Older snapshots still open with the old token.");

@@ -147,22 +147,16 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
         }
         changes.push(change);
     }
-    // The notes come first, because they also hold for a stopped cluster that skips versions.
-    let has_obstacles = preflight::report(cluster, &changes).await?;
     changes.iter().try_for_each(Change::check_step)?;
+    let has_obstacles = preflight::report(cluster, &changes).await?;
     for change in &changes {
         rotation::check(change, args, None).await?;
     }
     ensure!(!has_obstacles || args.force, "remove the obstacles that are listed above, or add --force");
     let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);
     ensure!(args.rollback || is_one_version, "the files contain different versions");
-    let steps: BTreeSet<_> = changes.iter().map(|change| (&change.from.version, &change.to.version)).collect();
-    for (from, to) in steps.into_iter().filter(|(from, to)| to < from) {
-        let client = cluster.client().await?;
-        features::check_kubernetes(&client, to).await?;
-        if !args.force {
-            features::check(&client, from, to).await?;
-        }
+    if let Some(to) = changes.iter().filter(|change| change.is_downgrade()).map(|change| &change.to.version).min() {
+        features::check_kubernetes(&cluster.client().await?, to).await?;
     }
 
     Ok(in_order(changes))

@@ -16,19 +16,17 @@ use dyn_async::dyn_async;
 use raft_store as store;
 use tokio::sync::watch;
 
-use crate::Versions;
 use essential::is_essential;
 
 /// A member of the embedded store as the control plane's datastore.
 pub struct EmbeddedStore {
     store: store::Store,
     applied: watch::Receiver<i64>,
-    versions: Versions,
 }
 
 impl EmbeddedStore {
-    pub fn new(store: store::Store, versions: Versions) -> Self {
-        Self { applied: store.applied(), store, versions }
+    pub fn new(store: store::Store) -> Self {
+        Self { applied: store.applied(), store }
     }
 
     /// Returns whether this member has applied revision `at`. A revision never changes, so the member can then read it without a round trip
@@ -226,13 +224,6 @@ impl Store for EmbeddedStore {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
-        for op in txn.then.iter().chain(&txn.otherwise) {
-            if let Op::Put { key, .. } = op
-                && let Some(why) = self.versions.forbids(key)
-            {
-                return Err(StoreError::Unavailable(why));
-            }
-        }
         if !self.store.is_out_of_space() {
             return match self.renewal_delay(&txn) {
                 Some(delay) => run(&self.store.with_max_delay(delay), txn).await,

@@ -37,7 +37,6 @@ pub struct Masters {
     pub pki: pki::Pki,
     pub keys: keys::Keys,
     pub living: LivingMasters,
-    pub versions: super::Versions,
     /// A function that returns a digest of each security setting that must be the same on all masters, keyed by the setting's flag.
     pub fingerprints: Box<dyn Fn() -> BTreeMap<&'static str, String> + Send + Sync>,
     /// The status of the automatic snapshots, or `None` if they are turned off.
@@ -86,11 +85,9 @@ impl Masters {
     pub fn into_extensions(self, current: settings::Current, interface: Option<String>) -> Vec<Arc<dyn Extension>> {
         let store = self.store.clone();
         let certificates = CertificatesApi { keys: self.keys.clone(), pki: self.pki.clone() };
-        let versions = self.versions.clone();
         let kubernetes = kubernetes_version::Api {
             store: store.clone(),
             current: current.clone(),
-            versions: versions.clone(),
             living: self.living.clone(),
         };
         vec![
@@ -98,7 +95,7 @@ impl Masters {
             Arc::new(self),
             Arc::new(certificates),
             Arc::new(kubernetes),
-            Arc::new(settings::Api { store, current, versions, interface }),
+            Arc::new(settings::Api { store, current, interface }),
         ]
     }
 
@@ -116,7 +113,7 @@ impl Masters {
                 "peerURLs": member.peer_urls,
                 "clientURLs": member.client_urls,
                 "apiURL": living.get(&member.name).map(|api| format!("https://{api}")),
-                "version": self.versions.of(&member.name).map(|version| version.to_string()),
+                "version": crate::versions::of(&self.store, &member.name).ok().flatten().map(|version| version.to_string()),
                 "votes": self.store.has_vote(member.id),
                 "leads": own.leader == Some(member.id),
                 "witness": self.store.is_witness(member.id),
@@ -199,9 +196,6 @@ impl Masters {
             return Err(Status::bad_request(
                 "a witness needs a --node-name, and an --advertise-address that masters can connect to",
             ));
-        }
-        if let Some(why) = self.versions.require(&witness::SINCE, "witnesses") {
-            return Err(refused(why));
         }
         let certificate = self.pki.sign_witness(&request, address.ip(), SystemTime::now());
         let certificate = certificate.map_err(|error| Status::bad_request(error.to_string()))?;

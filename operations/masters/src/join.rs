@@ -45,8 +45,7 @@ impl JoinRequest {
     }
 }
 
-/// A join request that is only validated. The request is wrapped in a field, so that a master older than version 0.5 rejects it as
-/// malformed instead of adding a member.
+/// A join request that is only validated. It is wrapped in a field, so that it can never be taken for a real one.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DryRun<T> {

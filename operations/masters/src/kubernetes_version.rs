@@ -21,27 +21,23 @@ pub use follower::Follower;
 pub(crate) use obstacles::{NODES, each};
 pub(crate) use rollout::Rollout;
 
-/// The first version of Xebec in which a cluster's Kubernetes version and feature gates can be configured as cluster settings.
-pub const SINCE: Version = Version::new(0, 5, 0);
-/// The key, among the settings of a join request, that holds the joining master's version. The version is sent as a setting because older
-/// masters reject an unknown field in the request, but ignore an unknown setting.
+/// The key, among the settings of a join request, that holds the joining master's version.
 pub(crate) const JOINING_VERSION: &str = "xebec-version";
 
-/// Rejects a joining master whose Xebec version is too old for the cluster's Kubernetes version or feature gates, before it becomes a
-/// member of the store.
+/// Rejects a joining master whose Xebec version is too old for the cluster's Kubernetes version, before it becomes a member of the store.
 pub(crate) async fn check_join(store: &Store, settings: &Values) -> Result<(), Status> {
     let record = crate::json_key::get::<Record>(store, KEY).await;
     let record = record.map_err(|error| Status::service_unavailable(error.to_string()))?;
-    let Some((_, record)) = record.filter(|(_, record)| !record.suits_older_masters()) else {
+    let Some((_, record)) = record else {
         return Ok(());
     };
-    let needed = version::first_with(record.settings.kubernetes_version).max(SINCE);
+    let needed = version::first_with(record.settings.kubernetes_version);
     let joining = settings.get(JOINING_VERSION);
     if joining.is_some_and(|text| text.parse::<Version>().is_ok_and(|has| has >= needed)) {
         return Ok(());
     }
-    let features = record.settings.features();
-    let why = format!("the cluster has Kubernetes {features}, and needs Xebec {needed} or later");
+    let kubernetes = record.settings.kubernetes_version;
+    let why = format!("the cluster has Kubernetes {kubernetes}, and needs Xebec {needed} or later");
     Err(Status::new(409, Reason::Conflict, why))
 }
 

@@ -82,7 +82,7 @@ pub use peers::has_recorded_peers;
 pub use rejoin::{is_requested as is_rejoin_requested, request as request_rejoin};
 pub use reset::restore::Restore;
 pub use reset::{Assurance, Recovered, others_have_quorum, reset as reset_store};
-pub use versions::Versions;
+pub use versions::check_versions;
 
 /// The path under which masters join, are listed and removed.
 pub const PATH: &str = "/xebec/masters";

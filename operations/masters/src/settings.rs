@@ -22,25 +22,19 @@ use jiff::Timestamp;
 use raft_store::{Error, KeyRange, Store, WatchRequest};
 use tokio::sync::watch;
 
-use super::Versions;
 use crate::Options;
-use crate::version::Version;
 use crate::{copy, json_key, kubernetes_version};
 pub use api::{Api, Listing, PATH};
 use error::Result;
 pub use error::SettingsError;
 pub(crate) use last_start::LastStart;
 use occupied::Occupied;
-pub use occupied::RESIZING_SINCE;
 use record::Start;
 pub use record::{Change, Record, Setting};
 
 /// The file in `DATA_DIR/server` that holds the local copy of the cluster's settings.
 pub const FILE: &str = "cluster.json";
 pub(crate) const KEY: Bytes = Bytes::from_static(b"/xebec/settings");
-/// The first Xebec version that supports changing the cluster's settings. Masters of earlier versions neither apply a change nor support a
-/// second IP family (dual-stack).
-const CHANGES_SINCE: Version = Version::new(0, 3, 0);
 /// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -109,7 +103,6 @@ pub async fn decide(
     options: &Options,
     name: &str,
     mut saved: ClusterSettings,
-    versions: &Versions,
 ) -> Result<Record> {
     let server = options.data_dir.join("server");
     let has_file = read(&server)?.is_some();
@@ -130,16 +123,12 @@ pub async fn decide(
         let before = record.settings.clone();
         record.start(&start, Timestamp::now())?;
         if record.settings != before {
-            if let Some(reason) = versions.require(&CHANGES_SINCE, "changes of the network") {
-                let flags = differing(&before, &record.settings);
-                return Err(SettingsError::OlderMaster { flags, reason });
-            }
             check_node_addresses(options, &record.settings)?;
-            occupied.check(&before, &record.settings, versions)?;
+            occupied.check(&before, &record.settings)?;
             // This master has read its own configuration again.
             let mut others = kubernetes_version::members(store);
             others.retain(|master| master != name);
-            check_gates(&before, record, versions, &others)?;
+            check_gates(&before, record, &others)?;
         }
         // A first start records nothing yet, so that its flags can be corrected if it fails.
         if has_file {
@@ -187,16 +176,11 @@ async fn is_of_an_older_master(store: &Store) -> Result<bool> {
     Ok(crate::keys::is_stored(store).await?)
 }
 
-/// Rejects a change of feature gates between `before` and `record` if some master is too old to honor it, or if one of `masters` could not
-/// start with the new gates.
-fn check_gates(before: &ClusterSettings, record: &Record, versions: &Versions, masters: &[String]) -> Result<()> {
+/// Rejects a change of feature gates between `before` and `record` if one of `masters` could not start with the new gates.
+fn check_gates(before: &ClusterSettings, record: &Record, masters: &[String]) -> Result<()> {
     let after = &record.settings;
     if before.features() == after.features() {
         return Ok(());
-    }
-    if let Some(reason) = versions.require(&kubernetes_version::SINCE, "feature gates") {
-        let flags = differing(before, after);
-        return Err(SettingsError::OlderMaster { flags, reason });
     }
     match record.rollout.obstacles(masters, after.features()).pop() {
         Some(obstacle) => Err(SettingsError::GateInUse(obstacle)),

@@ -1,11 +1,7 @@
-//! The rules for Xebec's versions: which upgrades and downgrades are allowed, and which formats each version introduced that its
-//! predecessor cannot handle. It does no I/O.
+//! The rules for Xebec's versions: which upgrades and downgrades are allowed.
 
 use features::KubernetesVersion;
 pub use semver::Version;
-
-/// The version of Xebec's first release, whose masters do not record their version anywhere.
-pub const FIRST: Version = Version::new(0, 1, 0);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -67,31 +63,6 @@ pub fn check_step(from: &Version, to: &Version) -> Result<(), SkippedVersion> {
     between.map_or(Ok(()), |(major, minor)| Err(SkippedVersion { from: from.clone(), to: to.clone(), major, minor }))
 }
 
-/// Returns the value of `xebec convert-data --to` if a member's data must be converted before version `to` replaces version `from`.
-pub fn conversion(from: &Version, to: &Version) -> Option<&'static str> {
-    let is_compact = |version: &Version| (version.major, version.minor) >= (0, 5);
-    (is_compact(from) && !is_compact(to)).then_some("0.4")
-}
-
-/// A data format in the store that masters older than a certain version cannot read.
-pub struct Format {
-    pub since: Version,
-    pub what: &'static str,
-    pub has_key: fn(&[u8]) -> bool,
-}
-
-/// The data formats that a master writes only when every master can read them.
-pub const FORMATS: [Format; 1] =
-    [Format { since: Version::new(0, 2, 0), what: "custom resources", has_key: is_custom_resource }];
-
-/// Returns whether `key` is the store key of a custom resource, which has the form `/registry/GROUP/…`. CRDs and APIServices are built in
-/// but have keys of that form too, and it returns false for them.
-fn is_custom_resource(key: &[u8]) -> bool {
-    let below = key.strip_prefix(b"/registry/").unwrap_or_default();
-    let group = below.split(|byte| *byte == b'/').next().unwrap_or_default();
-    group.contains(&b'.') && !matches!(group, b"apiextensions.k8s.io" | b"apiregistration.k8s.io")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,30 +99,4 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_a_rollback_to_xebec_0_4_requires_converting_the_data() {
-        for (from, to, expected) in [
-            ("0.5.0", "0.4.0", Some("0.4")),
-            ("0.5.0-rc.1", "0.4.2", Some("0.4")),
-            ("0.5.1", "0.5.0", None),
-            ("0.4.0", "0.5.0", None),
-            ("0.4.0", "0.3.0", None),
-        ] {
-            let found = conversion(&from.parse().unwrap(), &to.parse().unwrap());
-            assert_eq!(found, expected, "{from} to {to}");
-        }
-    }
-
-    #[test]
-    fn store_keys_of_custom_resources_are_told_apart_from_those_of_built_in_objects() {
-        for (key, waits) in [
-            ("/registry/example.com/widgets/a", true),
-            ("/registry/configmaps/a.b/c.d", false),
-            ("/registry/apiextensions.k8s.io/customresourcedefinitions/a.b", false),
-            ("/registry/apiregistration.k8s.io/apiservices/v1.", false),
-            ("/xebec/encryption-keys", false),
-        ] {
-            assert_eq!(is_custom_resource(key.as_bytes()), waits, "{key}");
-        }
-    }
 }

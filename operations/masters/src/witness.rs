@@ -13,13 +13,10 @@ use health::Problem;
 use raft_store::{KeyRange, KeyValue, RangeRequest, Store};
 use serde::{Deserialize, Serialize};
 
-use crate::version::Version;
 pub use heartbeat::{Heartbeat, QUORUM, quorum_check};
 pub use join::{JOIN_AGAIN, JoinRequest, JoinResponse, Joined, Options};
 pub use signer::keep_signing;
 
-/// The first version that supports witnesses. Older masters would mistake a witness for a master.
-pub const SINCE: Version = Version::new(0, 3, 0);
 /// The prefix of the store keys that hold each witness's [`Report`]. Each key ends in the witness's member id. A report may contain a
 /// certificate request, and the key that holds the response ends in the same id.
 pub(crate) const REPORTS: &str = "/xebec/witness/reports/";
@@ -30,7 +27,7 @@ struct Report {
     problems: Vec<Problem>,
     /// The witness's certificate signing request, as PKCS#10 in PEM.
     request: Option<String>,
-    /// The number of panics since the witness started. Version 0.3 does not report it.
+    /// The number of panics since the witness started. Stored reports of version 0.3 lack it.
     #[serde(default)]
     panics: u64,
 }

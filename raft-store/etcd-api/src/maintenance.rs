@@ -1,5 +1,4 @@
-//! etcd's Maintenance service. It rejects the `Downgrade` call, because Xebec downgrades in another way: `xebec convert-data` converts a
-//! stopped member to an older data format.
+//! etcd's Maintenance service. It rejects the `Downgrade` call, because the last release opens a member's data as it is.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/maintenance.go`.
 

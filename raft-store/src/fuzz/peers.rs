@@ -39,7 +39,7 @@ pub const TARGETS: &[Target] = &[
     Target::new("hash", || one(&HashKvResponse::default()), json::<HashKvResponse>),
     Target::new("index or offset", || one(&u64::MAX), json::<u64>),
     Target::new("time to live of a lease kept alive", || one(&i64::MIN), json::<i64>),
-    Target::new("beginning of a snapshot", || many(&[Begun::Plain(5), Begun::Lz4 { lz4_from: 5 }]), json::<Begun>),
+    Target::new("beginning of a snapshot", || many(&[Begun { offset: 5 }]), json::<Begun>),
     Target::new("end of a snapshot", ends, json::<End>),
     Target::new("answer to a snapshot", snapshot_responses, json::<SnapshotResponse>),
     Target::new("error", errors, json::<Error>),

@@ -1,5 +1,5 @@
-//! Upgrades the format of this member's data directory, once no member is likely to be rolled back to a version that cannot read the new
-//! format (ADR 0151).
+//! Upgrades the format of this member's data directory, once its start has proven to last (ADR 0151). A start that is rejected leaves
+//! the data as the former version can open it.
 
 use std::io;
 use std::sync::Arc;
@@ -36,10 +36,7 @@ impl FormatUpgrade {
                 sleep(RETRY).await;
             } else {
                 prober.integrity.log.compress();
-                tracing::info!(
-                    format = COMPACT_FORMAT,
-                    "raised the format of the data directory; version 0.4 opens it only after `xebec convert-data --to 0.4`"
-                );
+                tracing::info!(format = COMPACT_FORMAT, "raised the format of the data directory");
             }
         }
     }

@@ -61,7 +61,7 @@ pub struct Report {
     /// The peer URLs that the responding process is configured with.
     pub peer_urls: Vec<String>,
     pub committed: u64,
-    /// The index of the member's last entry if it leads and hears from a majority, and 0 otherwise. Version 0.5 does not report it.
+    /// The index of the member's last entry if it leads and hears from a majority, and 0 otherwise.
     #[serde(default)]
     pub proposed: u64,
     pub applied: u64,
@@ -71,7 +71,7 @@ pub struct Report {
     /// Whether the member runs with a state that it cannot read completely.
     #[serde(default)]
     pub damaged: bool,
-    /// Whether the damage keeps the member from applying its log. A member of version 0.5 stops instead.
+    /// Whether the damage keeps the member from applying its log.
     #[serde(default)]
     pub stalled: bool,
     #[serde(default)]

@@ -212,10 +212,9 @@ async fn large_value_travels_once_and_arrives_without_a_reference() {
     assert_eq!(sent.len() / MIB, 1);
 
     let incoming = super::transfer::Incoming::new(dir.path().join("incoming"), CLUSTER);
-    let words = |words: [u64; 2]| words.map(u64::to_le_bytes).concat();
     // With this size no bytes are left to come, so only the reference counts, for at most half of that size.
-    incoming.begin(words([5, sent.len() as u64]).into()).await.unwrap();
-    incoming.chunk([&words([5, 0])[..], &sent].concat().into()).await.unwrap();
+    incoming.begin([5, sent.len() as u64, u64::MAX].map(u64::to_le_bytes).concat().into()).await.unwrap();
+    incoming.chunk(super::transfer::encode_chunk(5, 0, &sent)).await.unwrap();
     assert_eq!(
         incoming.bytes_to_come().await,
         sent.len() as u64 / 2,

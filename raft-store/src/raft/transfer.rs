@@ -1,8 +1,7 @@
 //! Transfers a snapshot of the whole state to a member that lags too far behind. It is sent in chunks over a separate connection, and
 //! resumes where it was interrupted. Offsets count the snapshot's bytes before compression.
 //!
-//! Chunks are compressed, and hold each large value once, only if both members can do that. A leader shows it by announcing the size of the
-//! state on disk, which version 0.5 ignores, and the receiver by the form of its response.
+//! Chunks are compressed, and hold each large value once.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,12 +37,12 @@ pub struct End {
     pub vote: Vote,
 }
 
-/// The response to the beginning of a snapshot: the offset at which the sender must continue, and how it must encode the chunks.
+/// The response to the beginning of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Begun {
-    Plain(u64),
-    Lz4 { lz4_from: u64 },
+pub struct Begun {
+    /// The offset at which the sender must continue.
+    #[serde(rename = "lz4_from")]
+    pub offset: u64,
 }
 
 /// Sends a snapshot, and waits until the member has installed it.
@@ -73,22 +72,18 @@ pub async fn send(
     let size = size.map_err(|error| PeerError::Failed(Error::Storage(error.to_string())))?;
     let begin = [source.id, size, source.copy_bytes()].map(u64::to_le_bytes).concat().into();
     let begun = timed(CHUNK_TIMEOUT, connection.start(Kind::SnapshotBegin, begin)?).await?;
-    let begun: Begun = serde_json::from_slice(&begun).map_err(|_| PeerError::Broken)?;
-    let (references, mut offset) = match begun {
-        Begun::Plain(from) => (References::Resolved, from),
-        Begun::Lz4 { lz4_from } => (References::Kept, lz4_from),
-    };
+    let Begun { mut offset } = serde_json::from_slice(&begun).map_err(|_| PeerError::Broken)?;
     tracing::info!(
         member = format_args!("{:x}", link.id),
         index = source.header.index,
         offset,
         "sending a snapshot to a peer"
     );
-    let mut blocks = source.stream(references, offset);
+    let mut blocks = source.stream(References::Kept, offset);
     let mut under_way = FuturesOrdered::new();
     while let Some(block) = blocks.recv().await {
         let block = block.map_err(|error| PeerError::Failed(Error::Storage(error.to_string())))?;
-        let chunk = encode_chunk(source.id, offset, &block, begun);
+        let chunk = encode_chunk(source.id, offset, &block);
         offset += block.len() as u64;
         under_way.push_back(connection.start(Kind::SnapshotChunk, chunk)?);
         if under_way.len() >= limits::SNAPSHOT_BLOCKS_AHEAD
@@ -128,12 +123,9 @@ async fn vote_if_needless(connection: &Connection, vote: Vote, last: LogId) -> R
     })
 }
 
-fn encode_chunk(id: u64, offset: u64, block: &[u8], begun: Begun) -> Bytes {
+pub(super) fn encode_chunk(id: u64, offset: u64, block: &[u8]) -> Bytes {
     let mut chunk = [id, offset].map(u64::to_le_bytes).concat();
-    match begun {
-        Begun::Plain(_) => chunk.extend_from_slice(block),
-        Begun::Lz4 { .. } => chunk.extend(lz4_flex::block::compress_prepend_size(block)),
-    }
+    chunk.extend(lz4_flex::block::compress_prepend_size(block));
     chunk.into()
 }
 
@@ -165,8 +157,8 @@ struct Transfer {
     id: u64,
     /// The size of the snapshot in bytes, with its references resolved.
     size: u64,
-    /// The disk space in bytes that the state takes at most. Only a leader that can compress announces it.
-    copy_bytes: Option<u64>,
+    /// The disk space in bytes that the state takes at most.
+    copy_bytes: u64,
     receiver: Receiver,
 }
 
@@ -179,14 +171,12 @@ impl Incoming {
     pub async fn begin(&self, body: Bytes) -> Reply {
         let id = take_u64(&body, 0)?;
         let size = take_u64(&body, 8)?;
-        let copy_bytes = take_u64(&body, 16).ok();
+        let copy_bytes = take_u64(&body, 16)?;
         let folder = self.folder.clone();
         let begun = self.with_transfer(move |transfer| {
             transfer.take_if(|current| current.id != id);
             let new = || Transfer { id, size, copy_bytes, receiver: Receiver::begin(&folder) };
-            let transfer = transfer.get_or_insert_with(new);
-            let offset = transfer.receiver.offset();
-            Ok(if transfer.copy_bytes.is_some() { Begun::Lz4 { lz4_from: offset } } else { Begun::Plain(offset) })
+            Ok(Begun { offset: transfer.get_or_insert_with(new).receiver.offset() })
         });
         json(&begun.await?)
     }
@@ -196,7 +186,7 @@ impl Incoming {
         let transfer = self.transfer.lock().await;
         transfer.as_ref().map_or(0, |transfer| {
             let rest = transfer.size.saturating_sub(transfer.receiver.offset());
-            let on_disk = transfer.copy_bytes.unwrap_or(u64::MAX).min(transfer.size);
+            let on_disk = transfer.copy_bytes.min(transfer.size);
             let in_proportion = (u128::from(rest) * u128::from(on_disk) / u128::from(transfer.size.max(1))) as u64;
             // The second copies of large values are written only at the end, and are at most half of the state.
             in_proportion.max(transfer.receiver.referenced_bytes().min(on_disk / 2))
@@ -211,7 +201,7 @@ impl Incoming {
             let mut current = transfer
                 .take_if(|current| current.id == id && current.receiver.offset() == offset)
                 .ok_or_else(|| Error::Storage(format!("no snapshot is being received at offset {offset}")))?;
-            let chunk = if current.copy_bytes.is_some() { decompress(&body[16..])? } else { body.slice(16..) };
+            let chunk = decompress(&body[16..])?;
             current.receiver.write(&chunk).map_err(storage)?;
             *transfer = Some(current);
             Ok(Bytes::new())
@@ -350,27 +340,22 @@ mod tests {
         incoming.begin(announced.iter().flat_map(|number| number.to_le_bytes()).collect()).await.unwrap()
     }
 
-    /// self-repair.md: "The leader's state travels compressed, unless one of the two members runs 0.5".
     #[tokio::test]
-    async fn transfer_resumes_at_its_offset_and_is_compressed_only_if_the_leader_offers_that() {
+    async fn transfer_resumes_at_its_offset() {
         let snapshot = sample_file();
         let size = snapshot.len() as u64;
         let half = size / 2;
-        for (announced, resumed, to_come) in
-            [(&[5, size][..], format!("{half}"), half), (&[5, size, 100], format!(r#"{{"lz4_from":{half}}}"#), 50)]
-        {
-            let dir = tempfile::tempdir().unwrap();
-            let incoming = Incoming::new(dir.path().to_owned(), 1);
-            let begun = serde_json::from_slice(&begin(&incoming, announced).await).unwrap();
-            let (first, second) = snapshot.split_at(half as usize);
-            incoming.chunk(encode_chunk(5, 0, first, begun)).await.unwrap();
-            incoming.chunk(encode_chunk(5, 0, first, begun)).await.unwrap_err();
-            assert_eq!(begin(&incoming, announced).await, resumed);
-            assert_eq!(incoming.bytes_to_come().await, to_come);
-            incoming.chunk(encode_chunk(5, half, second, begun)).await.unwrap();
-            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
-            assert_eq!(begin(&incoming, &[6, size]).await, "0");
-            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "an abandoned transfer is removed");
-        }
+        let dir = tempfile::tempdir().unwrap();
+        let incoming = Incoming::new(dir.path().to_owned(), 1);
+        begin(&incoming, &[5, size, 100]).await;
+        let (first, second) = snapshot.split_at(half as usize);
+        incoming.chunk(encode_chunk(5, 0, first)).await.unwrap();
+        incoming.chunk(encode_chunk(5, 0, first)).await.unwrap_err();
+        assert_eq!(begin(&incoming, &[5, size, 100]).await, format!(r#"{{"lz4_from":{half}}}"#));
+        assert_eq!(incoming.bytes_to_come().await, 50);
+        incoming.chunk(encode_chunk(5, half, second)).await.unwrap();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+        assert_eq!(begin(&incoming, &[6, size, 100]).await, r#"{"lz4_from":0}"#);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "an abandoned transfer is removed");
     }
 }

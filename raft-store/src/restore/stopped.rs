@@ -222,12 +222,6 @@ impl StoppedMember {
         self.become_only_member(identity, info, writes)
     }
 
-    /// An alias for [`Self::bootstrap`], under the name that it had in version 0.4.
-    #[deprecated(note = "renamed to `bootstrap`")]
-    pub fn found(self, new: NewCluster) -> Result<(), RestoreError> {
-        self.bootstrap(new)
-    }
-
     fn become_only_member(
         self,
         identity: Identity,

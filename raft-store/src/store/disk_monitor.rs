@@ -241,7 +241,7 @@ mod tests {
         store.ready().await.unwrap();
         let (link, id, size) = (store.inner.node.peers.link(store.status().member_id), 5_u64, 1_u64 << 60);
         let vote = store.raft().metrics().borrow_watched().vote;
-        let begin = [id, size].map(u64::to_le_bytes).concat();
+        let begin = [id, size, size].map(u64::to_le_bytes).concat();
         let end = serde_json::json!({"id": id, "vote": vote}).to_string().into_bytes();
         for (kind, body) in [(Kind::SnapshotBegin, begin), (Kind::SnapshotEnd, end)] {
             let reply = link.call(kind, body.into(), Duration::from_secs(30)).await;

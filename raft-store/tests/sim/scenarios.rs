@@ -27,7 +27,6 @@ const ALL: [Scenario; 30] = [
     ("bad-block", &[3], disks::bad_block),
     ("repair-called-off", &[3], disks::repair_called_off),
     ("dispute", &[3], disks::dispute),
-    ("converted", &[3], converted),
     ("bad-block-is-compacted", &[3], bad_blocks::compacted),
     ("bad-block-is-changed", &[3], bad_blocks::changed),
     ("stalled-beside-witness", &[2], bad_blocks::stalled_beside_witness),
@@ -126,22 +125,6 @@ impl World {
 fn killed(world: &mut World) {
     let pause = world.median_pause(|world, at| world.hosts[at].kill(&world.net));
     assert!(pause <= 200, "{pause} ms");
-}
-
-/// A scenario that cuts the power of leaders and followers in turn, and then downgrades their data to the format of Xebec 0.4. Each member
-/// must upgrade its format again once it runs.
-fn converted(world: &mut World) {
-    for round in 0..4 {
-        let at = (world.recover() + round % 2) % world.hosts.len();
-        world.pass(4_000);
-        world.hosts[at].lose_power(&world.net);
-        let data = world.data(at);
-        let convert = || raft_store::downgrade_data(&data).expect("the data is whole");
-        assert!(convert(), "the member had raised its format");
-        assert!(!convert());
-    }
-    assert!(raft_store::fault::has_used_compact_format());
-    world.recover();
 }
 
 /// Checks that failover stays fast when the leader loses power: the other members must not wait for their unanswered calls to it.

@@ -33,9 +33,6 @@ pub async fn promote(cluster: &ClusterAccess) -> Result<()> {
 
 async fn ask(cluster: &ClusterAccess, request: Request<Vec<u8>>) -> Result<Listing> {
     match cluster.client().await?.request(request).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => {
-            bail!("this command needs a master of Xebec 0.4 or later")
-        }
         Err(error) if node::is_unavailable(&error) => bail!(error),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
         response => response.context("the API does not respond"),

@@ -57,7 +57,7 @@ pub use fresh_machine::FreshMachine;
 pub use host::Host;
 pub use kubectl::{Kubectl, kubectls};
 pub use loopback::{Loopback, LoopbackMember};
-pub use machine::{Machine, clean_data, convert_data, crash_count, forget_crashes, ready_nodes, token, xebec};
+pub use machine::{Machine, clean_data, crash_count, forget_crashes, ready_nodes, token, xebec};
 pub use network::Network;
 pub use plan::Plan;
 pub use process::{Process, tail};

@@ -155,14 +155,6 @@ impl Machine {
         self.spawn()
     }
 
-    /// Restarts a master with the binary `program` of version 0.4, and converts its data first, as a rollback does.
-    pub fn roll_back(&mut self, program: PathBuf) -> Result<()> {
-        self.process.take().context("not running")?.stop()?;
-        convert_data(&self.data_dir, "0.4")?;
-        self.program = program;
-        self.spawn()
-    }
-
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
@@ -227,13 +219,6 @@ fn purge(command: impl FnOnce(PathBuf) -> Command, data_dir: &Path) {
 pub(crate) fn halt(mut xebec: Command, data_dir: &Path, flags: &[&str]) -> Result<()> {
     xebec.args(["halt", "--data-dir"]).arg(data_dir);
     run(xebec.args(flags), "")?.ok().map(drop)
-}
-
-/// Converts the data of a stopped master, witness or store to the format of the version `to`, such as `0.4`.
-pub fn convert_data(data_dir: &Path, to: &str) -> Result<String> {
-    let mut command = Command::new(binary()?);
-    command.args(["convert-data", "--to", to, "--data-dir"]);
-    run(command.arg(data_dir), "")?.ok()
 }
 
 /// Runs `xebec token …` against the cluster, and returns its output.

@@ -4,7 +4,6 @@ mod backup;
 mod basics;
 mod clients;
 mod cluster;
-mod convert_data;
 mod disasters;
 mod etcd_compare;
 mod etcd_snapshots;

@@ -178,12 +178,7 @@ impl Watch {
     /// mode.
     pub(super) async fn has_rules(&self, family: IpFamily) -> bool {
         match self.kind {
-            Kind::Nftables(_) => {
-                let table = table_name(family);
-                // The second chain is that of Xebec 0.5.
-                nft::has_rules(&table, "dnat-prerouting", "jump services").await
-                    || nft::has_rules(&table, "nat-prerouting", "jump services").await
-            }
+            Kind::Nftables(_) => nft::has_rules(&table_name(family), "dnat-prerouting", "jump services").await,
             Kind::Iptables(_) => save(family).await.is_ok_and(|text| is_whole(&text, None)),
         }
     }

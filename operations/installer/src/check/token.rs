@@ -143,9 +143,6 @@ fn pre_shared_failure(role: &Role, url: &str, error: ExchangeError) -> Preflight
             PreflightFailure::warning(unverified(url, &why), "start that master; this machine will wait for it")
         }
         ExchangeError::Unavailable(why) => PreflightFailure::warning(unverified(url, &why), UNAVAILABLE_FIX),
-        error @ ExchangeError::CannotCheck => {
-            PreflightFailure::warning(error.to_string(), "upgrade that master, or let the start verify the token")
-        }
         error @ ExchangeError::NotSet => PreflightFailure::fatal(error.to_string(), create_advice(role)),
         error => PreflightFailure::fatal(error.to_string(), "give the --token that the first master was started with"),
     }

@@ -54,8 +54,8 @@ impl Change<'_> {
 
     /// Returns the sort key for the order in which machines are upgraded or downgraded. In an upgrade, the masters come first and the nodes
     /// follow; the leader is the last of the masters, so that leadership moves only once. In a downgrade, the nodes come first, and
-    /// the machine that runs the command is the last of its kind: only the newer version can resume a downgrade, because only it knows how
-    /// to convert the data. Machines that do not work come before the others of their kind, so that the quorum grows first.
+    /// the machine that runs the command is the last of its kind: only the newer version can resume a downgrade, because only it knows what
+    /// to check and to clean up. Machines that do not work come before the others of their kind, so that the quorum grows first.
     pub fn order(&self) -> (bool, bool, bool, bool) {
         let machine = self.remote.machine;
         (
@@ -66,9 +66,17 @@ impl Change<'_> {
         )
     }
 
-    /// Rejects a change by more than one minor version.
+    /// Rejects a change by more than one minor version, and one between versions that this program no longer knows.
     pub fn check_step(&self) -> Result<()> {
-        version::check_step(&self.from.version, &self.to.version).with_context(|| self.remote.machine.name.clone())
+        let (name, [from, to]) = (&self.remote.machine.name, [&self.from.version, &self.to.version]);
+        version::check_step(from, to).with_context(|| name.clone())?;
+        let (own, oldest) = (version::own(), from.min(to));
+        ensure!(
+            *oldest >= own || version::check_step(oldest, &own).is_ok(),
+            "{name}: Xebec {own} does not know what a change from {from} to {to} needs: use the `xebec` of {}",
+            from.max(to)
+        );
+        Ok(())
     }
 
     pub fn is_downgrade(&self) -> bool {
@@ -100,7 +108,7 @@ impl Change<'_> {
         });
         let pods = pods.await?;
         println!("{name}: restarting with {}", self.to);
-        if let Err(failure) = self.restart(&self.switch(), &self.to, cluster, args).await {
+        if let Err(failure) = self.restart("switch", &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
             println!("{name}: {}\n{log}", describe(&failure));
             if let Some(fault) = self.found.fault() {
@@ -117,11 +125,6 @@ impl Change<'_> {
         until(args.timeout, async || health::unharmed(&pods, &cluster.pods(name).await?)).await?;
         println!("{name}: healthy");
         Ok(())
-    }
-
-    /// Returns the step of the upgrade script that installs the new build, and restarts the service.
-    pub fn switch(&self) -> [&'static str; 2] {
-        ["switch", self.conversion(&self.from, &self.to)]
     }
 
     /// Fails if this machine must not restart now. An upgrade needs a healthy cluster. A rollback is for a cluster that is not, and only
@@ -147,19 +150,12 @@ impl Change<'_> {
             serve(false).await.context("restarting it could break quorum")?;
         }
         println!("{name}: rolling back to {}", self.from);
-        let revert = ["revert", self.conversion(&self.to, &self.from)];
-        self.restart(&revert, &self.from, cluster, args).await
-    }
-
-    /// Returns the format to which this machine's data must be converted before the build `to` replaces the build `from`, or an empty
-    /// string if the data needs no conversion.
-    fn conversion(&self, from: &Build, to: &Build) -> &'static str {
-        version::conversion(&from.version, &to.version).filter(|_| self.remote.machine.votes()).unwrap_or_default()
+        self.restart("revert", &self.from, cluster, args).await
     }
 
     /// Runs the command `step`, which restarts the service, on the machine. Then checks that the service runs `build`, becomes healthy, and
     /// stays healthy without exiting and starting again.
-    async fn restart(&self, step: &[&str], build: &Build, cluster: &Cluster, args: &Options) -> Result<()> {
+    async fn restart(&self, step: &str, build: &Build, cluster: &Cluster, args: &Options) -> Result<()> {
         let machine = self.remote.machine;
         let is_well = async || {
             let running = self.remote.status().await?;
@@ -167,7 +163,7 @@ impl Change<'_> {
             cluster.are_healthy(|name| name == machine.name).await?;
             Ok((running, cluster.heartbeat(&machine.name).await?))
         };
-        self.remote.run(step).await?;
+        self.remote.run(&[step]).await?;
         let (_, first) = until(args.timeout, is_well).await?;
         // A start counts only once the machine's agent has reported the node's status.
         let started = until(args.timeout, async || {
@@ -191,9 +187,8 @@ mod tests {
     use super::health::Machine;
     use super::*;
 
-    #[test]
-    fn advice_after_a_failed_upgrade_says_how_to_resume_and_which_machine_may_be_down() {
-        let machine = &Machine {
+    fn machine() -> Machine {
+        Machine {
             name: "second".into(),
             address: [192, 0, 2, 1].into(),
             is_local: false,
@@ -201,11 +196,30 @@ mod tests {
             leads: false,
             has_node: false,
             store_url: None,
-        };
-        let build = |version: &str| Build { checksum: String::new(), version: version.parse().unwrap() };
+        }
+    }
+
+    fn build(version: &str) -> Build {
+        Build { checksum: String::new(), version: version.parse().unwrap() }
+    }
+
+    #[test]
+    fn change_from_or_to_a_version_before_the_last_release_is_left_to_that_versions_command() {
+        let (machine, own) = (&machine(), version::own());
+        let back = |steps| build(&format!("0.{}.0", own.minor - steps));
+        for (from, to, is_known) in [(1, 0, true), (0, 1, true), (2, 1, false), (1, 2, false), (2, 3, false)] {
+            let remote = Remote { machine, ssh: "" };
+            let change = Change { remote, from: back(from), to: back(to), found: ServiceState::Running };
+            assert_eq!(change.check_step().is_ok(), is_known, "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn advice_after_a_failed_upgrade_says_how_to_resume_and_which_machine_may_be_down() {
+        let machine = &machine();
         for (from, to, resume) in [
-            ("0.4.0", "0.5.0", "Run the same command to resume"),
-            ("0.5.0", "0.4.0", "To resume, run the same command on a machine that still has Xebec 0.5.0"),
+            ("0.6.0", "0.7.0", "Run the same command to resume"),
+            ("0.7.0", "0.6.0", "To resume, run the same command on a machine that still has Xebec 0.7.0"),
         ] {
             let change = Change {
                 remote: Remote { machine, ssh: "" },

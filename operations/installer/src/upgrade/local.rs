@@ -53,7 +53,7 @@ async fn switch(remote: Remote<'_>, args: &Options) -> Result<()> {
     if args.dry_run {
         return Ok(());
     }
-    remote.run(&change.switch()).await?;
+    remote.run(&["switch"]).await?;
     if machine.votes() {
         println!("{name} is starting. If it needs other masters for a quorum, run the same command on them now.");
     }

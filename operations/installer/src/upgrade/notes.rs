@@ -4,8 +4,6 @@ mod dns;
 mod load_balancers;
 mod objects;
 
-use std::time::SystemTime;
-
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use kube::Client;
@@ -14,8 +12,6 @@ use serde_json::Value;
 
 use super::remote::Remote;
 
-const V0_5: Version = Version::new(0, 5, 0);
-const V0_6: Version = Version::new(0, 6, 0);
 const V0_7: Version = Version::new(0, 7, 0);
 
 /// A change of behaviour that can harm a cluster which is not prepared for it.
@@ -40,101 +36,6 @@ enum Affects {
 }
 
 static NOTES: &[Note] = &[
-    Note {
-        since: V0_5,
-        stops: true,
-        text: "an expired CA is no longer trusted, so renew the caBundle of",
-        affects: Affects::Objects(
-            &[
-                "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
-                "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-                "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-                "/apis/apiregistration.k8s.io/v1/apiservices",
-            ],
-            |object| objects::has_expired_ca_bundle(object, SystemTime::now()),
-        ),
-    },
-    Note {
-        since: V0_5,
-        stops: true,
-        text: "a pull Secret must have the type kubernetes.io/dockerconfigjson, so create these again",
-        affects: Affects::Found(|client| Box::pin(objects::ignored_pull_secrets(client))),
-    },
-    Note {
-        since: V0_5,
-        stops: true,
-        text: "a separate agent at a master's address needs the label node-restriction.kubernetes.io/xebec-master=true",
-        affects: Affects::Found(|client| Box::pin(objects::nodes_at_masters(client))),
-    },
-    Note {
-        since: V0_5,
-        stops: false,
-        text: "the DNS forwards from the last address of a podCIDR, so a policy for a resolver must admit kube-dns",
-        affects: Affects::Found(|client| Box::pin(objects::policies_for_resolvers(client))),
-    },
-    Note {
-        since: V0_5,
-        stops: false,
-        text: "a read-only claim makes a local disk read-only for all pods, so set readOnly on the volumeMounts of",
-        affects: Affects::Found(|client| Box::pin(objects::local_volumes_with_both_modes(client))),
-    },
-    Note {
-        since: V0_5,
-        stops: false,
-        text: "update and patch no longer stand in for each other on the subresources of resourceclaims, so check",
-        affects: Affects::Objects(
-            &["/apis/rbac.authorization.k8s.io/v1/clusterroles", "/apis/rbac.authorization.k8s.io/v1/roles"],
-            objects::lacks_a_verb_for_claims,
-        ),
-    },
-    Note {
-        since: V0_5,
-        stops: false,
-        text: "bandwidth annotations take effect when these pods are created again",
-        affects: Affects::Objects(&["/api/v1/pods"], objects::has_bandwidth_limit),
-    },
-    Note {
-        since: V0_5,
-        stops: false,
-        text: "only users who may write the Secrets of kube-system can run helm on the releases of",
-        affects: Affects::Objects(&["/apis/helm.cattle.io/v1/helmcharts"], objects::releases_into_another_namespace),
-    },
-    Note {
-        since: V0_5,
-        stops: true,
-        text: "each value of a repeated address flag counts, so remove the first of",
-        affects: Affects::Machines("repeated-flags"),
-    },
-    Note {
-        since: V0_6,
-        stops: false,
-        text: "these quotas also limit the number of Roles and RoleBindings",
-        affects: Affects::Objects(&["/api/v1/resourcequotas"], objects::limits_roles),
-    },
-    Note {
-        since: V0_6,
-        stops: false,
-        text: "the host's rules always come before Xebec's, so check that these match no traffic that pods need",
-        affects: Affects::Machines("forwarding-rules"),
-    },
-    Note {
-        since: V0_6,
-        stops: false,
-        text: "the node archive has a containerd with security fixes, so unpack it over the old one",
-        affects: Affects::Machines("node-archive"),
-    },
-    Note {
-        since: V0_6,
-        stops: true,
-        text: "a master with peers does not start without its server token, and a sole one replaces it, so put back",
-        affects: Affects::Machines("missing-token"),
-    },
-    Note {
-        since: V0_6,
-        stops: true,
-        text: "a new pod can have at most 10,000 environment variables, so these could not be replaced",
-        affects: Affects::Objects(&["/api/v1/pods"], objects::has_too_many_variables),
-    },
     Note {
         since: V0_7,
         stops: false,
@@ -245,17 +146,4 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
         findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
     }
     Ok(findings)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The automatic rollback would start 0.5, which makes a new token. The saved one would then open no later snapshot.
-    #[test]
-    fn missing_server_token_stops_the_upgrade_to_0_6() {
-        let (from, to) = (V0_5, V0_6);
-        let mut notes = between(&from, &to);
-        assert!(notes.any(|note| note.stops && matches!(note.affects, Affects::Machines("missing-token"))));
-    }
 }

@@ -85,13 +85,11 @@ pub async fn answer(from: &Version, to: &Version, with_objects: bool) -> Result<
     if with_objects {
         let client = ClusterAccess::at(&service.data_dir()?).client().await?;
         findings.extend(notes::of_objects(&client, from, to).await?);
-        if to < from {
-            let checks = [features::check_kubernetes(&client, to).await, features::check(&client, from, to).await];
-            findings.extend(checks.into_iter().filter_map(Result::err).map(|error| Finding {
-                stops: true,
-                note: format!("Xebec {to} does not suit this cluster"),
-                subject: describe(&error),
-            }));
+        if to < from
+            && let Err(error) = features::check_kubernetes(&client, to).await
+        {
+            let note = format!("Xebec {to} does not suit this cluster");
+            findings.push(Finding { stops: true, note, subject: describe(&error) });
         }
     }
     for Finding { stops, note, subject } in findings {

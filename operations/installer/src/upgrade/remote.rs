@@ -258,21 +258,6 @@ mod tests {
     }
 
     #[test]
-    fn server_token_is_listed_only_while_it_is_missing() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().canonicalize().unwrap();
-        let (store, token) = (path.join("server/store"), path.join("server/token"));
-        std::fs::create_dir_all(path.join("server/tls/etcd")).unwrap();
-        std::fs::create_dir_all(&store).unwrap();
-        let service = Service::start(&path, &path, &store);
-        let listed = || String::from_utf8(service.run(["missing-token", ""]).stdout).unwrap();
-
-        assert_eq!(listed(), format!("list:\n{}\n", token.display()));
-        std::fs::write(&token, "secret").unwrap();
-        assert_eq!(listed(), "list:\n");
-    }
-
-    #[test]
     fn unfinished_key_rotation_is_listed_whether_or_not_the_service_runs() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().canonicalize().unwrap();
@@ -287,33 +272,6 @@ mod tests {
             std::fs::write(&mark, "").unwrap();
             assert_eq!(listed(), format!("list:\n{}\n", mark.display()));
             std::fs::remove_file(&mark).unwrap();
-        }
-    }
-
-    /// Checks that a rollback converts the data while the service is stopped, and restarts the service even if the conversion fails. The
-    /// test uses `sh` in place of the service's binary, so the data conversion runs the script `convert-data` in the working directory.
-    #[test]
-    fn rollback_converts_the_data_while_the_service_is_stopped_and_restarts_it_even_on_failure() {
-        for (status, installed) in [(0, "older"), (1, "newer")] {
-            let dir = tempfile::tempdir().unwrap();
-            let path = dir.path().canonicalize().unwrap();
-            let conversion = format!(r#"echo "$*" >>calls; exit {status}"#);
-            for (file, content) in [
-                ("xebec", "newer"),
-                ("xebec.staged/xebec", "older"),
-                ("fast disk/store.json", ""),
-                ("convert-data", &conversion),
-            ] {
-                std::fs::create_dir_all(path.join(file).parent().unwrap()).unwrap();
-                std::fs::write(path.join(file), content).unwrap();
-            }
-            let store = path.join("fast disk");
-            let step = Service::start(&path, &path, &store).run(["switch", "0.4"]);
-            assert_eq!(step.status.code(), Some(status));
-            let read = |file| std::fs::read_to_string(path.join(file)).unwrap();
-            let converted = format!("--to 0.4 --data-dir {}", store.display());
-            assert_eq!(Vec::from_iter(read("calls").lines()), ["stop", &converted, "daemon-reload", "restart"]);
-            assert_eq!(read("xebec"), installed);
         }
     }
 
@@ -415,38 +373,4 @@ mod tests {
         }
     }
 
-    #[test]
-    fn failed_upgrade_converts_the_data_back_only_if_the_new_version_has_changed_its_format() {
-        // The format after the switch, the conversion's exit status, whether the conversion runs, and whether the new binary stays.
-        for (format, status, converts, stays) in [("2", 1, false, false), ("3", 0, true, false), ("3", 1, true, true)] {
-            let dir = tempfile::tempdir().unwrap();
-            let path = dir.path().canonicalize().unwrap();
-            let (staged, store) = (path.join("xebec.staged"), path.join("fast disk"));
-            let newer = format!("#!/bin/sh\necho \"$*\" >>calls; echo done && exit {status}");
-            for (file, content) in
-                [(path.join("xebec"), "older"), (staged.join("new"), newer.as_str()), (store.join("store.json"), "2")]
-            {
-                std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-                std::fs::write(file, content).unwrap();
-            }
-            // A file that this process has written may still be open in a child of another test, and could then not be run.
-            let mut install = std::process::Command::new("install");
-            let installed = install.args(["new", "xebec"]).current_dir(&staged).status();
-            assert!(installed.unwrap().success());
-            let mut service = Service::start(&path, &path, &store);
-            // All output fails, as it does after the connection has broken.
-            service.functions = "exec >/dev/full 2>&1";
-            assert!(service.run(["switch", ""]).status.success());
-            std::fs::remove_file(path.join("calls")).unwrap();
-            std::fs::write(store.join("store.json"), format).unwrap();
-
-            assert_eq!(service.run(["revert", "0.4"]).status.success(), !stays);
-            let converted = format!("convert-data --to 0.4 --data-dir {}\n", store.display());
-            let converted = if converts { converted.as_str() } else { "" };
-            let calls = std::fs::read_to_string(path.join("calls")).unwrap();
-            assert_eq!(calls, format!("stop\n{converted}daemon-reload\nrestart\n"));
-            let installed = std::fs::read(path.join("xebec")).unwrap();
-            assert_eq!(installed == newer.as_bytes(), stays);
-        }
-    }
 }

@@ -1,5 +1,4 @@
-# The steps of `xebec upgrade` on one machine: sh -c THIS xebec ROLE STEP [ARGUMENT]. They need nothing of the version that runs there,
-# except to convert its data.
+# The steps of `xebec upgrade` on one machine: sh -c THIS xebec ROLE STEP [ARGUMENT]. They need nothing of the version that runs there.
 set -eu
 umask 022
 role=$1 unit=xebec-$1 step=$2 argument=${3-}
@@ -22,14 +21,6 @@ place() {
 }
 # The files that the service has open. Some close meanwhile, at which one implementation of readlink stops.
 open_files() { find "$process/fd/" -type l -printf '%l\n' 2>/dev/null || true; }
-# The directory of the service's datastore, if it has one. It has any name if the data directory only links to it.
-find_store() {
-    if [ "$state" = running ]; then
-        open_files | sed -n 's,/LOCK$,,p'
-    else
-        sed "s,\$,/$role/store," "/etc/xebec/$role.data-dir" 2>/dev/null || true
-    fi | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done
-}
 # DATA_DIR/server of a running master. The store's real path does not lead there if the data directory only links to it, but the service has
 # that directory open too.
 find_server() {
@@ -47,12 +38,6 @@ arguments() {
 restart() {
     systemctl daemon-reload
     systemctl restart --no-block "$unit"
-}
-stop() {
-    # Whatever fails from here on, the service must not stay stopped.
-    trap restart EXIT
-    trap 'exit 1' INT TERM
-    systemctl stop "$unit"
 }
 
 command -v systemctl >/dev/null || fail "this machine has no systemd: upgrade it by running \`xebec install $1\` of the new version there"
@@ -118,23 +103,9 @@ ask)
     shift 3
     timeout 600 "$asked" check-upgrade "$@"
     ;;
-repeated-flags)
-    echo list:
-    arguments | tr '\0=' '\n\n' | grep -Ex -e '--(cluster-cidr|service-cidr|cluster-dns|node-ip|node-external-ip)' | sort | uniq -d
-    ;;
-forwarding-rules)
-    echo list:
-    # A rule without a condition is a catch-all, which Xebec's rules still precede.
-    { iptables-save || true; ip6tables-save || true; } 2>/dev/null |
-        sed -En '/^-A (FORWARD|ufw6?-user-forward) .+ -j (DROP|REJECT)|^-A POSTROUTING .*-j SNAT|^-A (PREROUTING|OUTPUT) .*-j (DNAT|REDIRECT)/p'
-    ;;
 filter-tables)
     echo list:
     for save in iptables-save ip6tables-save; do "$save" -t filter 2>/dev/null || true; done
-    ;;
-node-archive)
-    echo list:
-    [ ! -e /opt/xebec/libexec/containerd ] || echo /opt/xebec
     ;;
 docker-certificates)
     echo list:
@@ -154,11 +125,6 @@ self-fence)
             echo "it lacks softdog, so its StatefulSet pods will wait if it is lost"
         fi
     fi
-    ;;
-missing-token)
-    echo list:
-    server=$(find_server)
-    [ "$role" != server ] || [ -z "$server" ] || [ -s "$server/token" ] || echo "$server/token"
     ;;
 key-rotation)
     echo list:
@@ -181,16 +147,6 @@ keep)
     ;;
 switch)
     place "$current" "$before"
-    store=$(find_store)
-    if [ -n "$store" ] && [ -d "$staged" ]; then
-        echo "$store" >"$staged/store"
-        cat "$store/store.json" >"$staged/store.json"
-    fi
-    if [ -n "$argument" ]; then
-        [ -n "$store" ] || fail "the datastore of $unit was not found"
-        stop
-        quietly "$before" convert-data --to "$argument" --data-dir "$store"
-    fi
     if [ -f "$staged/new.deb" ] && dpkg-query --search "$program" >/dev/null 2>&1; then
         # Nobody could answer a question about a configuration file that was edited.
         quietly dpkg --force-confold --install "$staged/new.deb"
@@ -200,19 +156,10 @@ switch)
     else
         place "$new" "$program"
     fi
-    trap - EXIT
     restart
     ;;
 revert)
-    if [ -n "$argument" ] && [ -f "$staged/store" ]; then
-        store=$(cat "$staged/store")
-        stop
-        # The new version may be unable to run. It is needed only if it has rewritten store.json, which names the data's format.
-        [ "$(cat "$store/store.json")" = "$(cat "$staged/store.json")" ] ||
-            quietly "$new" convert-data --to "$argument" --data-dir "$store"
-    fi
     place "$before" "$program"
-    trap - EXIT
     restart
     ;;
 reinstall)

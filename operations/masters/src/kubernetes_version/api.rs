@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::obstacles;
-use crate::Versions;
 use crate::settings::{Current, Record, SettingsError, update};
 
 pub const PATH: &str = "/xebec/kubernetes-version";
@@ -35,8 +34,9 @@ pub struct Listing {
     /// The newest Kubernetes version that the responding master supports.
     pub newest: String,
     pub masters: Vec<Master>,
-    /// Whether the cluster behaves as it would under Xebec 0.4, so that it can be rolled back to that release.
-    pub suits_older_masters: bool,
+    /// Always false. The commands of Xebec 0.6 reject a response without it.
+    #[serde(default)]
+    suits_older_masters: bool,
     /// The objects that were written during the last downgrade of the Kubernetes version, and that caused it to be undone.
     pub undone_by: Vec<String>,
 }
@@ -58,7 +58,6 @@ pub struct Master {
 pub struct Api {
     pub store: Store,
     pub current: Current,
-    pub versions: Versions,
     pub living: LivingMasters,
 }
 
@@ -112,7 +111,7 @@ impl Api {
 
     async fn obstacles(&self, wanted: &Record, from: KubernetesVersion) -> Result<Vec<String>, raft_store::Error> {
         let to = wanted.settings.kubernetes_version;
-        let mut found = obstacles::machines(&self.store, &self.versions, to).await?;
+        let mut found = obstacles::machines(&self.store, to).await?;
         if to < from {
             let members = super::members(&self.store);
             found.extend(wanted.rollout.obstacles(&members, wanted.settings.features()));
@@ -134,7 +133,7 @@ impl Api {
             version: record.settings.kubernetes_version,
             newest: KubernetesVersion::NEWEST.into(),
             masters: super::members(&self.store).into_iter().map(master).collect(),
-            suits_older_masters: record.suits_older_masters(),
+            suits_older_masters: false,
             undone_by: rollout.undone_by.clone(),
         }
     }

@@ -9,7 +9,7 @@ use features::{Features, KubernetesVersion};
 use raft_store::{Error, KeyRange, RangeRequest, Store};
 use serde_json::Value;
 
-use crate::{Versions, version};
+use crate::{version, versions};
 
 pub(crate) const NODES: &str = "/registry/minions/";
 const KUBELET_VERSION: [&str; 3] = ["status", "nodeInfo", "kubeletVersion"];
@@ -44,10 +44,10 @@ impl Found {
 }
 
 /// Returns one message for each master and each node whose version is not compatible with the Kubernetes version `to`.
-pub(super) async fn machines(store: &Store, versions: &Versions, to: KubernetesVersion) -> Result<Vec<String>, Error> {
+pub(super) async fn machines(store: &Store, to: KubernetesVersion) -> Result<Vec<String>, Error> {
     let (mut found, needed) = (Found::default(), version::first_with(to));
     for master in super::members(store) {
-        let has = versions.of(&master).filter(|has| *has < needed);
+        let has = versions::of(store, &master)?.filter(|has| *has < needed);
         found.add(has.map(|has| format!("master {master} runs Xebec {has}, and needs {needed}")));
     }
     each(store, NODES, |node| {

@@ -112,11 +112,6 @@ impl Rollout {
 }
 
 impl Record {
-    /// Returns whether a master that runs Xebec 0.4 would serve this cluster correctly.
-    pub(crate) fn suits_older_masters(&self) -> bool {
-        self.settings.features() == IMPLIED && self.rollout.lowering.is_none()
-    }
-
     /// Returns whether `master` was last started with the Kubernetes version and the feature gates that the cluster's settings now specify.
     pub(super) fn is_current(&self, master: &str) -> bool {
         self.rollout.features_of(master) == self.settings.features().to_string()

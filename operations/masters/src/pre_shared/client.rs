@@ -37,8 +37,6 @@ pub enum ExchangeError {
     Wrong,
     #[error("the server did not prove that it knows the pre-shared token; nothing secret was sent")]
     Unproven,
-    #[error("a master of version 0.4 cannot verify a pre-shared token without creating a join token")]
-    CannotCheck,
 }
 
 /// Gets a join token from the master at `url`.
@@ -123,11 +121,10 @@ fn classified(error: kube::Error) -> ExchangeError {
         return ExchangeError::Unreachable(health::describe(&error));
     };
     match status.code {
-        400 if status.message.starts_with("unknown variant `check`") => ExchangeError::CannotCheck,
         409 => ExchangeError::Wrong,
         410 => ExchangeError::NotSet,
         401 | 403 | 404 => ExchangeError::Unreachable(
-            "the server accepts no pre-shared token: it is not a master, is still starting, or is older than version 0.4".to_owned(),
+            "the server accepts no pre-shared token: it is not a master, or is still starting".to_owned(),
         ),
         _ if is_unavailable => ExchangeError::Unavailable(status.message.clone()),
         _ => ExchangeError::Unreachable(status.message.clone()),

@@ -40,7 +40,7 @@ pub enum Verdict {
     /// Node may have been registered by a kubelet that has just stopped on the same machine. The name becomes free once the Node is no
     /// longer Ready.
     NameInUse(String),
-    /// It is unknown whether the machine could join, because the cluster is unavailable or its master is older than version 0.5.
+    /// It is unknown whether the machine could join, because the cluster is unavailable.
     Unknown,
 }
 

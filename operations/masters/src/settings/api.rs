@@ -13,7 +13,6 @@ use serde_json::Value;
 
 use super::error::{Result, SettingsError};
 use super::{Change, Current, Occupied, Record, Setting, check_gates, update};
-use crate::Versions;
 use crate::member::{listens, socket_address};
 
 pub const PATH: &str = "/xebec/settings";
@@ -29,7 +28,6 @@ pub struct Listing {
 pub struct Api {
     pub store: Store,
     pub current: Current,
-    pub versions: Versions,
     /// This master's `--network-interface`.
     pub interface: Option<String>,
 }
@@ -76,9 +74,9 @@ impl Api {
         self.update(|record| {
             let before = record.settings.clone();
             record.change(&change, user, Timestamp::now())?;
-            occupied.check(&before, &record.settings, &self.versions)?;
+            occupied.check(&before, &record.settings)?;
             let masters = crate::kubernetes_version::members(&self.store);
-            check_gates(&before, record, &self.versions, &masters)?;
+            check_gates(&before, record, &masters)?;
             let vip = record.settings.api_vip;
             if let Some(vip) = vip.filter(|_| vip != before.api_vip) {
                 node::VirtualIp::check(vip, self.interface.as_deref())

@@ -26,8 +26,6 @@ pub enum SettingsError {
     FamilyAtJoin,
     #[error("--cluster-cidr: a joining master cannot widen the range; widen it with `xebec cluster settings` first")]
     WiderAtJoin,
-    #[error("{flags}: {reason}")]
-    OlderMaster { flags: String, reason: String },
     #[error("feature-gates: {0}")]
     GateInUse(String),
     #[error(

@@ -7,15 +7,10 @@ use cluster_settings::{ClusterSettings, NetworkBackend, Values, ports};
 use raft_store::Store;
 use serde_json::Value;
 
-use super::differing;
 use super::error::{Result, SettingsError};
-use crate::Versions;
 use crate::kubernetes_version::{NODES, each};
 use crate::member::socket_address;
-use crate::version::Version;
 
-/// The first Xebec version whose masters start although their flags name a former cluster CIDR or mask.
-pub const RESIZING_SINCE: Version = Version::new(0, 6, 0);
 const SERVICE_CIDRS: &str = "/registry/servicecidrs/";
 const SERVICES: &str = "/registry/services/specs/";
 
@@ -68,13 +63,8 @@ impl Occupied {
         Ok(all)
     }
 
-    /// Rejects a change that takes one of these addresses or ports, or that would keep an older master from starting.
-    pub(super) fn check(&self, before: &ClusterSettings, after: &ClusterSettings, versions: &Versions) -> Result<()> {
-        if after.resizes_pod_ranges(before)
-            && let Some(reason) = versions.require(&RESIZING_SINCE, "changes of the pods' ranges")
-        {
-            return Err(SettingsError::OlderMaster { flags: differing(before, after), reason });
-        }
+    /// Rejects a change that takes one of these addresses or ports.
+    pub(super) fn check(&self, before: &ClusterSettings, after: &ClusterSettings) -> Result<()> {
         for (owner, used) in &self.addresses {
             after.check_growth(before, owner, used)?;
         }

@@ -22,8 +22,7 @@ const ADDRESSES: [&str; 2] = ["api-vip", "load-balancer-pool"];
 const DISABLE: &str = "disable";
 const LOCAL_STORAGE: &str = "local-storage";
 
-/// The cluster's settings as the store holds them. A master of version 0.3 knows only the fields `settings` and `flags`, and drops the
-/// other fields when it rewrites the record after a change of its flags.
+/// The cluster's settings as the store holds them. A record that version 0.3 wrote has only `settings` and `flags`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", remote = "Self")]
 pub struct Record {

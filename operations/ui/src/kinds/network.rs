@@ -49,7 +49,7 @@ fn balancer_problem(service: &Value) -> Option<(&'static str, String)> {
     }
     let is_pooled = service.list(&["status", "conditions"]).iter().any(|one| one["reason"] == "PoolAddress");
     (is_pooled && condition(service, "xebec.io/Announced", "True").is_none())
-        .then(|| ("Not announced", "no Ready node of version 0.4 or later announces its address".to_owned()))
+        .then(|| ("Not announced", "no Ready node announces its address".to_owned()))
 }
 
 pub fn endpoint_slice(mut row: Row, slice: &Value) -> Row {

@@ -1,8 +1,6 @@
 //! Tests a rolling upgrade from the last release and its rollback, under load. Between the two, the cluster's Kubernetes version is raised
 //! and lowered again.
 
-mod formats;
-
 use anyhow::{Result, ensure};
 use tests::{binary, contains, released};
 

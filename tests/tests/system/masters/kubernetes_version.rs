@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Kubectl, Machine, Network, RELEASES, WEB, contains, eventually, ready_nodes, released_at, token, xebec};
+use tests::{Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The place in `RELEASES` of 0.4, the last release that offers no choice of the Kubernetes version.
-const V0_4: usize = 3;
 const CONTAINER: &str = "get pods -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 const KUBELET: &str = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
 
@@ -88,67 +86,11 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
     third.spawn()?;
     has_version(&all, "36")?;
     eventually("the lowering has ended", WAIT_TIMEOUT, || {
-        contains(&command(&["-o", "json"])?, r#""suitsOlderMasters": true"#)
+        let listing = command(&["-o", "json"])?;
+        ensure!(!listing.contains(r#""done": false"#), "{listing}");
+        contains(&listing, r#""done": true"#)
     })?;
     let after = kubectl.run(CONTAINER)?;
     ensure!(!before.is_empty() && before == after, "{before} {after}");
     Ok(())
-}
-
-/// A rollback goes one version at a time, so what this build has stored reaches 0.4 through every release in between.
-#[test]
-fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version() -> Result<()> {
-    let (mut directories, mut programs) = (Vec::new(), Vec::new());
-    for commit in &RELEASES[V0_4..] {
-        let directory = tempfile::tempdir()?;
-        let Some(program) = released_at(commit, &directory)? else {
-            return Ok(());
-        };
-        directories.push(directory);
-        programs.push(program);
-    }
-    let old = programs.remove(0);
-    let ends = |machine: &mut Machine| {
-        let mut process = machine.process.take().context("not running")?;
-        eventually("it ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
-        contains(&process.tail(), "needs Xebec 0.5")
-    };
-    let network = Network::new()?;
-    let (mut first, kubectl) = master(&network, 1, &[])?;
-    let kubeconfig = first.kubeconfig();
-    let start_has_ended = |version: &str| {
-        eventually("its start has ended", WAIT_TIMEOUT, || {
-            let status: Value = serde_json::from_str(&xebec(&kubeconfig, &["status", "-o", "json"])?)?;
-            contains(status["masters"][0]["version"].as_str().unwrap_or_default(), version)?;
-            let listing = xebec(&kubeconfig, &["cluster", "kubernetes-version", "-o", "json"])?;
-            contains(&listing, r#""up": true"#)
-        })
-    };
-    let go_back_to_0_5 = |master: &mut Machine| {
-        programs.iter().enumerate().rev().try_for_each(|(at, program)| {
-            master.upgrade(program.clone())?;
-            start_has_ended(&format!("0.{}.", 5 + at))
-        })
-    };
-    start_has_ended(env!("CARGO_PKG_VERSION"))?;
-    go_back_to_0_5(&mut first)?;
-    let mut flags = joining(&first, "server", "--join")?;
-    flags.push("--disable-agent".into());
-    let host = network.host(12)?;
-    ends(&mut Machine::start_program(old.clone(), host, "server", "old", &flags)?)?;
-    first.process.take().context("not running")?.stop()?;
-    // Given only the store, the conversion does not check the Kubernetes version, and that of 0.5 never did.
-    tests::convert_data(&first.data_dir().join("server/store"), "0.4")?;
-    first.program = old.clone();
-    first.spawn()?;
-    ends(&mut first)?;
-
-    first.program = tests::binary()?;
-    first.spawn()?;
-    eventually("the version is lowered", WAIT_TIMEOUT, || {
-        xebec(&kubeconfig, &["cluster", "kubernetes-version", "1.36"])
-    })?;
-    go_back_to_0_5(&mut first)?;
-    first.roll_back(old)?;
-    eventually("0.4 serves", WAIT_TIMEOUT, || contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4."))
 }

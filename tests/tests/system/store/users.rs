@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Curl, Etcdctl, Process, Program, RELEASES, StoreCluster, StoreProcess, binary, contains,
-    convert_data, eventually, released_at, run,
+    Certificates, Curl, Etcdctl, Process, Program, StoreCluster, StoreProcess, binary, contains,
+    eventually, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -223,30 +223,4 @@ fn client_certificate_identifies_its_user() -> Result<()> {
         }
     }
     Ok(())
-}
-
-#[test]
-fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let Some(old) = released_at(RELEASES[1], &folder)? else {
-        return Ok(());
-    };
-    let old_store = || {
-        let mut command = Command::new(&old);
-        command.arg("store");
-        command
-    };
-    let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
-    let ctl = cluster.ctls(&[0])?.swap_remove(1);
-    cluster.kill(2)?;
-    convert_data(&cluster.data(2), "0.4")?;
-    cluster.start(2)?;
-    cluster.await_response(&[2])?;
-    enable(&ctl)?;
-    is_enforced(&cluster.ctls(&[2])?[1])?;
-    cluster.kill(2)?;
-    cluster.start_with(2, old_store())?;
-    eventually("the old release stops", WAIT_TIMEOUT, || {
-        contains(&std::fs::read_to_string(cluster.directory().join("m2.log"))?, "has format 2")
-    })
 }

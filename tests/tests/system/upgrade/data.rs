@@ -73,13 +73,6 @@ fn master_data_and_snapshot_written_by_version_0_6_keep_their_journal_and_kubern
     })
 }
 
-#[test]
-fn data_is_not_converted_for_a_version_that_lacks_its_kubernetes_version() -> Result<()> {
-    let master = Cluster::from_archive(&file("48be6ec9/server-data.tar.xz"))?;
-    let converted = tests::convert_data(master.data_dir(), "0.4");
-    contains(&format!("{converted:?}"), "lacks the cluster's Kubernetes 1.37")
-}
-
 fn recorded_deletion_is_undone(kubectl: &Kubectl) -> Result<()> {
     xebec(kubectl.kubeconfig(), &["undo", "-n=harbour", "secret/deleted", "--yes"])?;
     kubectl.run("get secret deleted -n harbour").map(drop)

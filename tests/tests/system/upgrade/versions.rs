@@ -1,4 +1,4 @@
-//! Tests clusters whose masters run different versions of Xebec: what the masters may write, and which version changes are rejected.
+//! Tests clusters whose masters run different versions of Xebec: which version changes are rejected.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,20 +8,8 @@ use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Machine, Network, RELEASES, binary, contains, eventually, released_at, run, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-const CRD: &str = "
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: widgets.example.com}
-spec:
-  group: example.com
-  names: {plural: widgets, kind: Widget}
-  scope: Cluster
-  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
-";
-const CREATE: &str = "create --raw /apis/example.com/v1/widgets -f -";
-const WIDGET: &str = r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w"}}"#;
 
-/// Starts three masters with `old`, the binary of the first release. Returns a kubectl for the first master, and the three machines.
+/// Starts three masters with the binary `old`. Returns a kubectl for the first master, and the three machines.
 fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>)> {
     let start = |last, name, flags: &[String]| {
         Machine::start_program(old.to_owned(), network.host(last)?, "server", name, flags)
@@ -56,7 +44,7 @@ fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>
 #[test]
 fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let Some(old) = released_at(RELEASES[0], &directory)? else {
+    let Some(old) = released_at(RELEASES[RELEASES.len() - 2], &directory)? else {
         return Ok(());
     };
     let network = Network::new()?;
@@ -64,11 +52,9 @@ fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Resu
     masters[0].upgrade(binary()?)?;
     let mut refused = masters[0].process.take().context("not running")?;
     eventually("it ends", WAIT_TIMEOUT, || refused.ended()?.context("it runs"))?;
-    contains(&refused.tail(), "go to 0.2 first")?;
-    ensure!(
-        !masters[0].data_dir().join("server/version").exists(),
-        "the rejected start has marked the data as its own"
-    );
+    contains(&refused.tail(), "one minor version at a time")?;
+    let version = std::fs::read_to_string(masters[0].data_dir().join("server/version"))?;
+    ensure!(version.trim() != env!("CARGO_PKG_VERSION"), "the rejected start has marked the data as its own");
 
     // Killed, so that their leases stay in the store.
     masters[1].kill()?;
@@ -77,14 +63,9 @@ fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Resu
         master.program = binary()?;
         master.spawn()?;
     }
-    eventually("the cluster is back", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", CRD))?;
-    // The third could still come back with its old version.
-    eventually("a custom resource is refused", WAIT_TIMEOUT, || {
-        contains(&kubectl.fail(CREATE, WIDGET)?, "third runs 0.1.0")
-    })?;
+    eventually("the cluster is back", WAIT_TIMEOUT, || kubectl.run("create configmap back"))?;
     let kubeconfig = masters[0].kubeconfig();
-    eventually("it is removed", WAIT_TIMEOUT, || xebec(&kubeconfig, &["member", "remove", "third"]))?;
-    eventually("it is written", WAIT_TIMEOUT, || kubectl.run_with(CREATE, WIDGET).map(drop))
+    eventually("it is removed", WAIT_TIMEOUT, || xebec(&kubeconfig, &["member", "remove", "third"]).map(drop))
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub(super) struct CreateVolumeRequest {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct CreatedVolume {
-    /// The handle that identifies the local volume on its node. Node agents before version 0.4 do not return it.
+    /// The handle that identifies the local volume on its node.
     pub(super) handle: String,
     pub(super) bytes: i64,
     /// The file system type, or `None` for a raw block device.
@@ -101,7 +101,7 @@ pub(super) async fn delete(client: &Client, node: &Node, handle: &str) -> Result
 }
 
 /// Asks the node's agent to delete a volume but keep its data for `seconds`. Returns the time until which the data is kept, or `None` if it
-/// is not kept. Agents before 0.4 never keep it.
+/// is not kept.
 pub(super) async fn delete_keeping(
     client: &Client,
     node: &Node,

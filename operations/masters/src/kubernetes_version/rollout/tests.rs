@@ -65,12 +65,12 @@ fn kubernetes_downgrade_ends_only_once_objects_were_checked_after_the_last_maste
     // The third master comes back during the search.
     record.conclude_check(&checked, &[], &one_down, NOW);
     assert_eq!(record.due_check(&one_down), None);
-    assert!(!record.suits_older_masters());
+    assert!(record.rollout.lowering.is_some());
     assert_eq!(record.due_check(&view("ab", "ab")), Some(names("ab")));
     record.rollout.serves("c", Features::of(OLD));
     let checked = record.due_check(&one_down).unwrap();
     record.conclude_check(&checked, &[], &one_down, NOW);
-    assert!(record.suits_older_masters() && record.rollout.is_empty());
+    assert!(record.rollout.is_empty());
 }
 
 #[test]
@@ -83,20 +83,12 @@ fn kubernetes_downgrade_is_undone_if_an_incompatible_object_is_written_meanwhile
 }
 
 #[test]
-fn older_masters_fail_to_parse_the_version_record_when_they_would_misinterpret_it() {
-    #[derive(Deserialize)]
-    struct Older {
-        #[serde(rename = "settings")]
-        _settings: Values,
-    }
-    for (record, is_readable) in [(implied(), true), (changed(implied(), NEW, ""), false), (lowered("abc"), false)] {
-        let json = serde_json::to_vec(&record).unwrap();
-        assert_eq!(serde_json::from_slice::<Record>(&json).unwrap(), record);
-        match serde_json::from_slice::<Older>(&json) {
-            Ok(_) => assert!(is_readable),
-            Err(error) => assert!(!is_readable && error.to_string().contains("needs Xebec 0.5")),
-        }
-    }
+fn settings_are_read_from_the_field_in_which_versions_0_5_and_0_6_store_them() {
+    let record = changed(implied(), NEW, "");
+    let mut json = serde_json::to_value(&record).unwrap();
+    assert_eq!(serde_json::from_value::<Record>(json.clone()).unwrap(), record);
+    json["movedSettings"] = std::mem::replace(&mut json["settings"], "nothing is damaged".into());
+    assert_eq!(serde_json::from_value::<Record>(json).unwrap(), record);
 }
 
 #[test]
