@@ -259,7 +259,7 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
         fenced: &resolved.fenced,
         health: &resolved.health,
     };
-    if masters::is_rejoin_requested(server) || (args.join.is_some() && !server.join("store/store.json").exists()) {
+    if masters::is_rejoin_requested(server) || (args.join.is_some() && !data_dir::has_store(server)) {
         // The API listens only once this master has a vote. If a second master failed then, the first would lose its quorum.
         let api = address::listen(args, resolved.own_address);
         std::net::TcpListener::bind(api).with_context(|| format!("--https-port: cannot listen on {api}"))?;

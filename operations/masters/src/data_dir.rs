@@ -35,6 +35,11 @@ pub fn check(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Returns whether the master or witness in `folder` has a store. One that cannot be looked at counts, so that no second one is made.
+pub fn has_store(folder: &Path) -> bool {
+    !matches!(raft_store::identity_file(&folder.join("store")).try_exists(), Ok(false))
+}
+
 fn refuse_k3s(data_dir: &Path) -> Result<()> {
     ensure!(
         !OF_K3S.iter().any(|name| data_dir.join(name).exists()),

@@ -47,7 +47,7 @@ impl Diff {
     pub fn of(server: &Path, old_data: &Path, snapshot: &Path, scratch: &Path) -> Result<Self> {
         let name = old_data.display();
         ensure!(
-            old_data.join("store.json").is_file(),
+            raft_store::identity_file(old_data).is_file(),
             "{name} holds no datastore: give a directory such as DATA_DIR/server/store/lost+found/repair-1"
         );
         let (old, current) = (scratch.join("old"), scratch.join("current"));

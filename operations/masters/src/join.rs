@@ -83,7 +83,7 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
         check_cluster(server, token)?;
     }
 
-    let has_store = server.join("store/store.json").exists();
+    let has_store = crate::data_dir::has_store(server);
     match decide(options, server, token.clone(), has_store)? {
         Start::Open(Bootstrap::Alone) if !has_store => Ok(Bootstrap::Alone),
         Start::Open(bootstrap) => {
@@ -175,7 +175,7 @@ impl Joined {
 /// Rejects a data directory that belongs to a different cluster than the token does, and leaves it unchanged.
 pub(crate) fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     // Tokens that are kept forever name the cluster by the CA that it had then.
-    let hashes = keys::bundle_on(server).map(|keys| keys.ca_hashes()).unwrap_or_default();
+    let hashes = keys::bundle_on(server)?.ca_hashes();
     let Some(found) = hashes.first() else {
         return Ok(());
     };

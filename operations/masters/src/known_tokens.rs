@@ -10,9 +10,9 @@ use file_util::atomic_file;
 use raft_store::{KeyRange, StoppedMember};
 use serde::{Deserialize, Serialize};
 
-use crate::deleted_tokens;
 use crate::keys::Decision;
 use crate::pre_shared::record::KEY;
+use crate::{deleted_tokens, json_file};
 
 /// The path of the record below `DATA_DIR/server`.
 const FILE: &str = "tls/known.json";
@@ -31,15 +31,24 @@ pub struct Known {
 }
 
 impl Known {
-    /// Reads the record. It is empty if the file is missing or damaged, as on a master that has run only versions before 0.6.
-    pub fn read(server: &Path) -> Self {
-        let json = std::fs::read(server.join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&json).unwrap_or_default()
+    /// Reads the record, which is empty on a master that has run only versions before 0.6.
+    pub fn read(server: &Path) -> anyhow::Result<Self> {
+        let fix = "delete it to go on, and then revoke again the tokens that were revoked after the snapshot";
+        Ok(json_file::read(&server.join(FILE), fix)?.unwrap_or_default())
+    }
+
+    /// Reads the record in order to bring it up to date from a store. One that cannot be read starts over.
+    pub fn read_or_start_over(server: &Path) -> Self {
+        Self::read(server).unwrap_or_else(|error| {
+            let cause = error.root_cause().to_string();
+            tracing::warn!(cause, "cannot read the record of the cluster's tokens: taking the store's tokens as they are");
+            Self::default()
+        })
     }
 
     /// Changes the record. A failure is only logged, because a master must start on a full disk.
     pub fn update(server: &Path, change: impl FnOnce(&mut Self)) {
-        let held = Self::read(server);
+        let held = Self::read_or_start_over(server);
         let mut known = held.clone();
         change(&mut known);
         if known != held
@@ -89,7 +98,7 @@ impl Known {
         } else if keys.has_same_token {
             Ok(())
         } else {
-            Self { tokens_revision: 0, tokens: serde_json::Value::Null, ..Self::read(server) }.write(server)
+            Self { tokens_revision: 0, tokens: serde_json::Value::Null, ..Self::read_or_start_over(server) }.write(server)
         }
     }
 

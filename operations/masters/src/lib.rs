@@ -38,6 +38,7 @@ mod join;
 mod join_client;
 pub mod join_token;
 mod journal;
+mod json_file;
 mod json_key;
 pub mod keys;
 mod known_tokens;

@@ -160,7 +160,7 @@ pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap:
 
 /// Adds advice for the master's operator to an error from opening the store.
 fn with_fix(server: &Path, error: OpenError) -> Error {
-    let identity = server.join("store/store.json");
+    let identity = raft_store::identity_file(&server.join("store"));
     let lost_identity = |how: &str| {
         anyhow::anyhow!(
             "{} is {how}. If other masters serve, run `xebec member remove` for this one there, and then `{} --join \

@@ -14,9 +14,8 @@ use crate::{Options, rejoin, staging};
 /// enough to tell, and while a restore or rejoin is under way.
 pub fn lacks_store(options: &Options) -> bool {
     let server = options.data_dir.join("server");
-    ["store/store.json", staging::PLAN, rejoin::FILE]
-        .into_iter()
-        .all(|file| matches!(server.join(file).try_exists(), Ok(false)))
+    !crate::data_dir::has_store(&server)
+        && [staging::PLAN, rejoin::FILE].into_iter().all(|file| matches!(server.join(file).try_exists(), Ok(false)))
 }
 
 /// Checks that a master can start with these flags. Fails if the flags contradict each other, or do not fit the contents of the data

@@ -214,5 +214,7 @@ mod tests {
             integrity.set_disputed(is_disputed).await;
             assert_eq!(integrity.repairs.has_dispute(), is_disputed);
         }
+        std::fs::write(dir.path().join("state/dispute.json"), "").unwrap();
+        assert!(integrity.repairs.has_dispute(), "a damaged record counts");
     }
 }

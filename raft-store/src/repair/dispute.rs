@@ -12,10 +12,12 @@ use super::Repairs;
 
 impl Repairs {
     /// Returns whether an earlier run of this member found that its data hash differs from another member's, and no majority has confirmed
-    /// its data since. It does blocking file I/O.
+    /// its data since. A record that cannot be read counts. It does blocking file I/O.
     pub fn has_dispute(&self) -> bool {
-        let recorded = fs::read(self.dispute_file()).unwrap_or_default();
-        serde_json::from_slice(&recorded).ok() == Some(self.data_dir.identity.member_id)
+        match fs::read(self.dispute_file()) {
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+            Ok(recorded) => serde_json::from_slice(&recorded).ok().is_none_or(|id: u64| id == self.data_dir.identity.member_id),
+        }
     }
 
     /// Records on disk that a dispute, in which the members' hashes of the data disagree, has begun or ended. It blocks on file I/O.

@@ -27,6 +27,7 @@ use super::stored::{self, Beside};
 use super::{Bundle, Credential, Keys};
 use crate::endpoint::refused;
 use crate::join_token::JoinToken;
+use crate::json_file;
 use crate::pre_shared::Scope;
 use crate::pre_shared::record::{self, Record};
 
@@ -131,7 +132,7 @@ impl Api {
         let _locked = self.file.lock().await;
         // A new token also replaces one that is lost.
         let current = if token.is_some() { self.keys.current().await? } else { self.keys.settled().await? };
-        let mut all = read(self.keys.server());
+        let mut all = read(self.keys.server())?;
         all.push(Pending {
             id: id.to_owned(),
             token: token.map(|token| token.to_string()),
@@ -142,7 +143,7 @@ impl Api {
 
     async fn begin(&self, id: &str, body: &[u8]) -> Result<Value> {
         let Begin { masters, revision } = serde_json::from_slice(body)?;
-        let pending = read(self.keys.server()).into_iter().find(|pending| pending.id == id).context(CHANGED)?;
+        let pending = read(self.keys.server())?.into_iter().find(|pending| pending.id == id).context(CHANGED)?;
         let (store, current) = (self.keys.store(), self.keys.current().await?);
         let members = store.members(true).await?.into_iter().filter(|member| !store.is_witness(member.id));
         let members = BTreeSet::from_iter(members.map(|member| format!("{:x}", member.id)));
@@ -178,7 +179,7 @@ impl Api {
         ensure!(ring.is_some_and(|ring| opens_ring(first, ring.value)), "the data keys still need a former root key");
         // A snapshot has the store's history, in which the former token opens the bundle from before the rotation. That
         // may have been an earlier rotation, which was interrupted.
-        if read(self.keys.server()).iter().any(|pending| pending.token.is_some()) {
+        if read(self.keys.server())?.iter().any(|pending| pending.token.is_some()) {
             match self.keys.store().compact(current.revision, true).await {
                 Ok(_) | Err(raft_store::Error::Compacted { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -196,7 +197,7 @@ impl Api {
     async fn forget(&self, id: &str) -> Result<Value> {
         let _locked = self.file.lock().await;
         let current = self.keys.settled().await?;
-        let mut all = read(self.keys.server());
+        let mut all = read(self.keys.server())?;
         all.retain(|pending| pending.id != id && pending.revision >= current.revision);
         write(self.keys.server(), &all)?;
         self.keys.current().await.map(|_| json!({}))
@@ -205,18 +206,18 @@ impl Api {
 
 /// Returns the server tokens that a rotation may have given the store before this master could load them.
 pub(super) fn pending_tokens(server: &Path) -> Vec<JoinToken> {
-    read(server).into_iter().rev().filter_map(|pending| pending.token?.parse().ok()).collect()
+    // Without them the master may miss a new token, which the check `server-token` then reports.
+    read(server).into_iter().flatten().rev().filter_map(|pending| pending.token?.parse().ok()).collect()
 }
 
 /// Returns whether the stored bundle, which has `revision`, has changed since this master was told of a rotation that has not ended.
 pub(super) fn may_have_begun(server: &Path, revision: i64) -> bool {
-    read(server).iter().any(|pending| pending.revision < revision)
+    read(server).map_or(true, |all| all.iter().any(|pending| pending.revision < revision))
 }
 
-/// Reads the rotations. With a damaged file the master may miss a new token, which the check `server-token` then reports.
-fn read(server: &Path) -> Vec<Pending> {
-    let json = std::fs::read(server.join(FILE)).unwrap_or_default();
-    serde_json::from_slice(&json).unwrap_or_default()
+fn read(server: &Path) -> Result<Vec<Pending>> {
+    // A rotation of the token also completes whatever an earlier rotation has left undone.
+    Ok(json_file::read(&server.join(FILE), "delete it, and run `xebec token rotate-server`")?.unwrap_or_default())
 }
 
 fn write(server: &Path, all: &[Pending]) -> Result<()> {
@@ -225,4 +226,17 @@ fn write(server: &Path, all: &[Pending]) -> Result<()> {
         return Ok(atomic_file::remove(&path)?);
     }
     Ok(atomic_file::write_private(&path, serde_json::to_vec(all)?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rotation_counts_as_unfinished_if_its_record_is_damaged() {
+        let server = tempfile::tempdir().unwrap();
+        assert!(!may_have_begun(server.path(), 1));
+        std::fs::write(server.path().join(FILE), "[{").unwrap();
+        assert!(may_have_begun(server.path(), 1));
+    }
 }

@@ -18,7 +18,7 @@ use crate::join_token::Token;
 use crate::keys::{self, Decision, Snapshot};
 use crate::known_tokens::Known;
 use crate::staging::{self, Staging};
-use crate::{copy, fencing, join, peers, rejoin, settings};
+use crate::{copy, fencing, join, json_file, peers, rejoin, settings};
 
 /// The file in `DATA_DIR/server` in which a restore leaves its findings for the start that completes it.
 const FINDINGS: &str = "restoring.json";
@@ -34,9 +34,9 @@ struct Findings {
 }
 
 impl Findings {
-    fn read(server: &Path) -> Option<Self> {
-        let findings: Self = serde_json::from_slice(&std::fs::read(server.join(FINDINGS)).ok()?).ok()?;
-        (raft_store::cluster_id_in(&server.join(STORE)) == Some(findings.restored)).then_some(findings)
+    fn read(server: &Path) -> Result<Option<Self>> {
+        let findings = json_file::read::<Self>(&server.join(FINDINGS), "delete it, and restore the snapshot again")?;
+        Ok(findings.filter(|findings| raft_store::cluster_id_in(&server.join(STORE)) == Some(findings.restored)))
     }
 }
 
@@ -44,7 +44,7 @@ impl Findings {
 /// may be derived from it.
 pub fn open_pending(server: &Path) -> Result<Option<StoppedMember>> {
     let store = server.join(STORE);
-    if Findings::read(server).is_some() {
+    if Findings::read(server)?.is_some() {
         return Ok(Some(StoppedMember::open(&store)?));
     }
     Ok(StoppedMember::open_if_restored(&store)?)
@@ -52,7 +52,8 @@ pub fn open_pending(server: &Path) -> Result<Option<StoppedMember>> {
 
 /// Completes the restore whose store is `restored`, with `own` as its member.
 pub fn complete(server: &Path, restored: StoppedMember, own: Member) -> Result<()> {
-    let findings = Findings::read(server).unwrap_or_default();
+    // `xebec snapshot restore` leaves none.
+    let findings = Findings::read(server)?.unwrap_or_default();
     let past = Past {
         store: findings.replaced.map(|cluster| Former { cluster, ..Former::default() }),
         snapshot: origin(&restored)?,
@@ -105,7 +106,7 @@ fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
     }
     let name = source.display();
     let candidates = ["", STORE, "witness/store"].map(|below| source.join(below));
-    let found = candidates.iter().find(|folder| folder.join("store.json").is_file());
+    let found = candidates.iter().find(|folder| raft_store::identity_file(folder).is_file());
     let found = found.with_context(|| {
         format!("{name} holds no datastore: give a snapshot file, DATA_DIR/server/replaced/TIME, or DATA_DIR/witness of a witness")
     })?;
@@ -181,7 +182,7 @@ impl Restore {
     pub fn commit(self) -> Result<Recovered> {
         let (server, staged) = (&*self.server, self.staging.path());
         let restored = StoppedMember::open(&staged.join(STORE))?;
-        let earlier = Findings::read(server);
+        let earlier = Findings::read(server)?;
         let is_pending = matches!(open_pending(server), Ok(Some(_))) || earlier.is_some();
         let current = (!is_pending).then(|| StoppedMember::open_accepting_loss(&server.join(STORE)).ok()).flatten();
         let (is_copy, is_of_copy) = (copy::is_copy(server), is_of_copy(&restored)?);
@@ -233,6 +234,9 @@ impl Restore {
                 peers::FILE,
                 peers::MEMBERSHIPS,
             ]);
+        }
+        if keys.is_same_cluster {
+            Known::read(server)?;
         }
         Known::keep_if_valid(server, &keys)?;
         keys.commit(server, &staged)?;

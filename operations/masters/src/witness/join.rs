@@ -71,7 +71,7 @@ impl Joined {
         await_address: impl AsyncFn(Option<IpAddr>) -> IpAddr,
     ) -> Result<Self> {
         let token = options.token.as_deref().filter(|token| !token.is_empty());
-        let has_store = folder.join("store/store.json").exists();
+        let has_store = crate::data_dir::has_store(folder);
         if let Some(joined) = Self::read(folder)?.filter(|_| has_store || token.is_none()) {
             joined.check_flags(options)?;
             await_address(Some(joined.address.ip())).await;
