@@ -1,53 +1,12 @@
-//! Checks the store's invariants. A violation panics in tests, and is only logged otherwise: all members apply the same entries, so a
-//! panic would stop them all at the same one, and again after each restart.
-//!
-//! Upstream: `vendor/go.etcd.io/etcd/client/pkg/v3/verify`.
-
-use std::panic::Location;
-
-use parking_lot::Mutex;
+//! Checks the store's invariants.
 
 /// Reports a violation of `rule` unless it `holds`.
 #[inline]
 #[track_caller]
 pub fn invariant(holds: bool, rule: &'static str) {
-    if !holds {
-        report(rule, is_verifying());
-    }
-}
-
-fn is_verifying() -> bool {
     // A planted bug must be found by the checker that exists for it.
-    if cfg!(feature = "planted-bugs") {
-        return std::env::var_os("XEBEC_PLANTED_BUG").is_none();
+    if cfg!(feature = "planted-bugs") && !holds {
+        return assert!(std::env::var_os("XEBEC_PLANTED_BUG").is_some(), "an invariant is violated: {rule}");
     }
-    cfg!(any(test, debug_assertions)) || std::env::var_os("XEBEC_VERIFY").is_some()
-}
-
-/// Panics, or logs the first violation of each rule.
-#[cold]
-#[track_caller]
-fn report(rule: &'static str, panics: bool) {
-    static LOGGED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
-    assert!(!panics, "an invariant of the store is violated: {rule}");
-    let mut logged = LOGGED.lock();
-    if !logged.contains(&rule) {
-        logged.push(rule);
-        let at = Location::caller();
-        tracing::error!(rule, %at, "an invariant of the store is violated: save a snapshot, and report the bug with this log");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::panic::catch_unwind;
-
-    use super::*;
-
-    #[test]
-    fn violation_panics_only_in_tests() {
-        assert!(catch_unwind(|| invariant(true, "a rule")).is_ok());
-        assert!(catch_unwind(|| invariant(false, "a rule")).is_err());
-        assert!(catch_unwind(|| report("a rule", false)).is_ok());
-    }
+    health::invariant(holds, rule);
 }

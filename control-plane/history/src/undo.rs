@@ -19,11 +19,12 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use api_machinery::versions::unavailable;
 use api_machinery::{SignedDuration, Status, Timestamp};
 use futures::{StreamExt, stream};
+use health::invariant;
 use serde_json::Value;
 
 use crate::api::{Action, Effect, Failure, Plan, Step, UNDOS};
 use crate::caller::Caller;
-use crate::journal::{Entry, Scan};
+use crate::journal::{CLAIMS, Entry, Scan, VOLUMES};
 use crate::{Pause, changes};
 use decision::Decision;
 use kinds::{Stage, stage};
@@ -48,6 +49,7 @@ struct Undo<'a> {
     caller: &'a Caller<'a>,
     objects: Objects<'a>,
     request: Request,
+    /// No object is a target twice.
     stages: Vec<Vec<Target>>,
     /// For each object to be undone, by its UID: the index of its stage in the undo, and its index within that stage.
     positions: HashMap<String, (usize, usize)>,
@@ -157,7 +159,9 @@ impl<'a> Undo<'a> {
             let uids = targets.iter().map(|target| target.entry.change.uid.clone());
             uids.zip((0..).map(move |position| (stage, position)))
         });
-        Ok(Self { objects: Objects::new(caller.host), caller, request, positions: positions.collect(), stages })
+        let positions = HashMap::from_iter(positions);
+        invariant(positions.len() == stages.iter().map(Vec::len).sum::<usize>(), "an undo has one target for each object");
+        Ok(Self { objects: Objects::new(caller.host), caller, request, positions, stages })
     }
 
     fn targets(&self) -> impl Iterator<Item = &Target> {
@@ -305,6 +309,8 @@ impl<'a> Undo<'a> {
     /// Runs the steps of an undo stage by stage. A stage runs only if the earlier ones succeeded. For example, a StatefulSet that was
     /// restored without its PersistentVolumeClaims would get new, empty ones.
     async fn apply(&self, steps: &mut [Step]) {
+        let has_conflict = steps.iter().any(|step| step.effect == Effect::Conflict);
+        invariant(!has_conflict || self.caller.query.partial, "only a partial undo goes on despite a conflict");
         let mut rest = steps.iter_mut();
         for stage in &self.stages {
             let writes = stage.iter().zip(&mut rest).filter(|(_, step)| step.effect.writes());
@@ -347,6 +353,11 @@ impl<'a> Undo<'a> {
     /// plan does not keep the objects' content, and because earlier stages of the undo have changed the cluster.
     async fn write(&self, target: &Target) -> Result<(), Status> {
         let decision = self.decide(target).await?;
+        let (query, change) = (&self.caller.query, &target.entry.change);
+        invariant(!query.dry_run, "a dry run writes nothing");
+        let deletes_data = decision.effect == Effect::Delete && matches!(change.group_resource(), CLAIMS | VOLUMES);
+        let is_agreed = query.overwrite || query.changes.contains(&change.id);
+        invariant(!deletes_data || is_agreed, "an undo deletes a claim or a volume only if the user has asked for it");
         decision.send(self.caller, &target.entry, target.cause.id).await
     }
 }

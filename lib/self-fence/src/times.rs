@@ -22,6 +22,11 @@ pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(7);
 /// be marked unreachable a moment later.
 pub const READ_MARGIN: Duration = Duration::from_secs(20);
 
+// A node whose contact was only a read has killed its overdue pods, or has reset, before the masters replace them.
+const _: () = assert!(KILL_DELAY.as_secs() + WATCHDOG_TIMEOUT.as_secs() < READ_MARGIN.as_secs());
+// Such a contact alone never makes a pod due.
+const _: () = assert!(READ_MARGIN.as_secs() < MIN_DELAY.as_secs());
+
 fn seconds(seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }

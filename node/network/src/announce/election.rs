@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use health::invariant;
 use tokio::time::Instant;
 
 use super::announcement_interval;
@@ -79,7 +80,7 @@ struct Candidacy {
     fitness: Fitness,
     priority: u64,
     /// Whether a node of this cluster is known to have held the load balancer address, and no other host has claimed it since. If not, this
-    /// node runs the full series of address conflict probes before it takes the address.
+    /// node runs the full series of address conflict probes before it takes the address. It is always true for the holder.
     had_holder: bool,
 }
 
@@ -291,7 +292,18 @@ impl Election {
         } else {
             claims.extend(outgoing.announce.iter().filter_map(|address| self.claim(*address)));
         }
+        self.check_invariants(&outgoing, now);
         outgoing
+    }
+
+    fn check_invariants(&self, outgoing: &Outgoing, now: Instant) {
+        let claimed = || outgoing.claims.iter().filter(|claim| claim.penalty.is_some());
+        invariant(claimed().all(|claim| self.holds(claim.address)), "a node claims only addresses that it holds");
+        invariant(claimed().count() >= outgoing.announce.len(), "an address is announced only with its claim");
+        invariant(!outgoing.probe.iter().any(|address| self.holds(*address)), "a node probes for no address that it holds");
+        let mut holders = self.addresses.values().filter(|own| own.is_held());
+        invariant(holders.all(|own| own.had_holder), "a node does not hold an address that it has lost to another host");
+        invariant(self.next_step() > now, "a step of the election leaves nothing due");
     }
 
     /// Returns this node's claim to `address`, if it holds that address.

@@ -7,6 +7,7 @@
 
 use std::cmp::Ordering;
 
+use health::invariant;
 use serde::{Deserialize, Serialize};
 
 use super::credential::Fingerprints;
@@ -156,14 +157,27 @@ pub fn decide(facts: &Facts<'_>) -> Result<Plan, Rejection> {
         };
         chosen.iter().for_each(|chosen| plan.keys.bundle.take(credential, &chosen.source.bundle));
     }
-    keep_root_keys(&mut plan.keys.bundle, &incoming.or(store).unwrap_or(&own).bundle);
+    let served = &incoming.or(store).unwrap_or(&own).bundle;
+    keep_root_keys(&mut plan.keys.bundle, served);
     if let Occasion::Start { is_alone } = facts.occasion {
         plan.create = to_create(&mut plan.keys, &facts.files.bundle, is_alone)?;
     }
     if plan.keys.bundle.lacks(Credential::Ca) {
         return Err(Rejection::Lost(Credential::Ca));
     }
+    plan.check_invariants(served);
     Ok(plan)
+}
+
+impl Plan {
+    fn check_invariants(&self, served: &Bundle) {
+        let bundle = &self.keys.bundle;
+        let is_whole = |credential: Credential| bundle.lacks(credential) || credential.keys(bundle).is_some();
+        invariant(Credential::ALL.into_iter().all(is_whole), "a master takes no damaged key");
+        invariant(self.create.iter().all(|new| bundle.lacks(*new)), "a key that exists is not made again");
+        let root_keys = bundle.root_keys();
+        invariant(served.root_keys().iter().all(|key| root_keys.contains(key)), "a master has its store's root keys");
+    }
 }
 
 /// Returns the newer version, or else the cluster's.
