@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::hash::Hash;
 use std::time::Duration;
 
+use component_helpers::{Rate, TokenBucket};
 use tokio::time::Instant;
 
 use crate::writes::Writes;
@@ -24,7 +25,7 @@ const REPEATS: u32 = 8;
 /// The most keys that one controller names in a health check.
 const NAMED_KEYS_LIMIT: usize = 3;
 
-/// A token bucket that gains one token in each `interval`.
+/// A rate whose burst grows with the number of pods.
 struct Limit {
     interval: Duration,
     burst: u32,
@@ -32,11 +33,8 @@ struct Limit {
 }
 
 impl Limit {
-    /// Takes `tokens` from a bucket that is full again at `full_at`, and returns how long the bucket stays overdrawn.
-    fn take(&self, full_at: &mut Instant, tokens: u32, pods: u32, now: Instant) -> Duration {
-        *full_at = now.max(*full_at) + self.interval * tokens;
-        let burst = self.burst.saturating_add(self.burst_per_pod.saturating_mul(pods));
-        (*full_at - now).saturating_sub(self.interval * burst)
+    fn for_pods(&self, pods: u32) -> Rate {
+        Rate { interval: self.interval, burst: self.burst.saturating_add(self.burst_per_pod.saturating_mul(pods)) }
     }
 }
 
@@ -59,8 +57,8 @@ struct Excess {
 
 /// The rate limits of one key.
 struct Pace {
-    writing_full_at: Instant,
-    creating_full_at: Instant,
+    writing: TokenBucket,
+    creating: TokenBucket,
     /// The most pods that the object has asked for. A DaemonSet that loses nodes keeps its burst.
     pods: u32,
     last_digest: Option<u64>,
@@ -73,8 +71,8 @@ struct Pace {
 impl Pace {
     fn new(now: Instant) -> Self {
         Self {
-            writing_full_at: now,
-            creating_full_at: now,
+            writing: TokenBucket::full(now.into_std()),
+            creating: TokenBucket::full(now.into_std()),
             pods: 0,
             last_digest: None,
             repeats: 0,
@@ -94,8 +92,8 @@ impl Pace {
         }
         let creations = writes.created_pods.max(writes.has_created.into());
         // Reconciliations that overlap must not add up to a long delay.
-        let for_writing = WRITING.take(&mut self.writing_full_at, 1, self.pods, now).min(WRITING.interval);
-        let for_creating = CREATING.take(&mut self.creating_full_at, creations, self.pods, now);
+        let for_writing = self.writing.take(WRITING.for_pods(self.pods), 1, now.into_std()).min(WRITING.interval);
+        let for_creating = self.creating.take(CREATING.for_pods(self.pods), creations, now.into_std());
         self.ready_at = now + for_writing.max(for_creating);
         if !for_creating.is_zero() {
             self.exceed(HotLoop::Creating, now);
@@ -111,7 +109,7 @@ impl Pace {
 
     /// Refills the bursts, unless the key repeats itself: the new generation may then be the result of its own write.
     fn refill(&mut self, now: Instant) {
-        self.creating_full_at = now;
+        self.creating = TokenBucket::full(now.into_std());
         if self.repeats < REPEATS {
             *self = Self { last_digest: self.last_digest, repeats: self.repeats, ..Self::new(now) };
         }
@@ -127,7 +125,7 @@ impl Pace {
 
     /// Returns whether both buckets are full, so that the key can be forgotten.
     fn is_idle(&self, now: Instant) -> bool {
-        self.writing_full_at.max(self.creating_full_at) <= now
+        self.writing.is_full(now.into_std()) && self.creating.is_full(now.into_std())
     }
 }
 

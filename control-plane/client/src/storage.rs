@@ -96,7 +96,7 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
 
 /// Returns whether the StorageClass is a default class, which claims without a class may get.
 pub fn is_default_class(class: &StorageClass) -> bool {
-    let names = [IS_DEFAULT_CLASS, BETA_IS_DEFAULT_CLASS];
+    let names = api_machinery::DEFAULT_STORAGE_CLASS_MARKS;
     names.iter().any(|name| annotation(&class.metadata, name) == Some("true"))
 }
 

@@ -119,7 +119,7 @@ pub fn beside(file: &Path, named: &Path) -> PathBuf {
 /// Parses YAML or JSON. As in upstream, a field whose value is null counts as absent.
 pub fn parse(text: &str) -> Result<Value, ConfigError> {
     let mut document = single_document(text)?;
-    drop_nulls(&mut document);
+    component_helpers::drop_null_members(&mut document);
     Ok(document)
 }
 
@@ -145,17 +145,6 @@ fn split<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, ConfigError> {
         // The other lines quote the file, which may hold credentials.
         ConfigError::Syntax(error.to_string().lines().take(1).collect())
     })
-}
-
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
 }
 
 pub fn decode<T: DeserializeOwned>(document: Value) -> Result<T, ConfigError> {

@@ -43,7 +43,7 @@ pub use component_helpers::{
     DurationError, Quantity, QuantityError, QuantityFormat, Schedule, ScheduleError, canonical_quantity,
     format_duration, is_time_zone, parse_bool, parse_duration, query_bool,
 };
-pub use default_class::{default_class, is_default_storage_class};
+pub use default_class::{DEFAULT_STORAGE_CLASS_MARKS, choose_default_class, default_class, is_default_storage_class};
 pub use discovery::{
     AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList, ApiResourceList, ApiVersions,
     aggregated_api, aggregated_apis, api_group, api_group_list, api_resource_list, api_versions, storage_version_hash,

@@ -34,7 +34,7 @@ pub fn parse_response(json: &[u8]) -> Result<Value, ResponseError> {
     if !value.is_object() {
         return Err(ResponseError::NoObject);
     }
-    drop_nulls(&mut value);
+    drop_null_members_and_items(&mut value);
     Ok(value)
 }
 
@@ -47,15 +47,15 @@ pub fn decode_response<T: DeserializeOwned>(json: &[u8]) -> Result<T, ResponseEr
     Ok(serde_json::from_value(parse_response(json)?)?)
 }
 
-fn drop_nulls(value: &mut Value) {
+fn drop_null_members_and_items(value: &mut Value) {
     match value {
         Value::Array(items) => {
             items.retain(|item| !item.is_null());
-            items.iter_mut().for_each(drop_nulls);
+            items.iter_mut().for_each(drop_null_members_and_items);
         }
         Value::Object(members) => {
             members.retain(|_, member| !member.is_null());
-            members.values_mut().for_each(drop_nulls);
+            members.values_mut().for_each(drop_null_members_and_items);
         }
         _ => {}
     }

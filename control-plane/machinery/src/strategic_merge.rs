@@ -98,7 +98,7 @@ impl<'s> Merger<'s> {
             return Ok(());
         }
         let Some(slot) = original.get_mut(&key) else {
-            discard_nulls(&mut patch);
+            component_helpers::drop_null_members(&mut patch);
             if remove_directives(&mut patch) {
                 original.insert(key, patch);
             }
@@ -122,7 +122,7 @@ impl<'s> Merger<'s> {
                 };
             }
             (slot, mut patch) => {
-                discard_nulls(&mut patch);
+                component_helpers::drop_null_members(&mut patch);
                 if remove_directives(&mut patch) {
                     *slot = patch;
                 } else {
@@ -190,18 +190,6 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), Strategi
     }
     original.retain(|key, _| retained(key));
     Ok(())
-}
-
-/// Removes the nulls from a part of the patch that has no counterpart in the original, where they have nothing to delete.
-fn discard_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => map.retain(|_, value| {
-            discard_nulls(value);
-            !value.is_null()
-        }),
-        Value::Array(items) => items.iter_mut().for_each(discard_nulls),
-        _ => {}
-    }
 }
 
 /// Removes from `value` every nested object that has a `$patch` directive. Returns `false` if `value` itself has such a directive, so that

@@ -232,17 +232,12 @@ pub fn start_time(pod: &Pod) -> Option<Timestamp> {
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let sidecars = spec.init_containers.iter().flatten();
-    let sidecars = sidecars.filter(|container| is_sidecar(container));
-    let containers = spec.containers.iter().chain(sidecars);
-    let ports = containers.flat_map(|c| c.ports.iter().flatten());
-    ports
-        .filter_map(|port| {
-            let host_port = port.host_port.filter(|p| *p > 0)?;
-            let ip = port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default();
-            Some(HostPort { protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()), ip, port: host_port })
-        })
-        .collect()
+    let ports = corev1_helpers::host_ports(spec).map(|(number, port)| HostPort {
+        protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+        ip: port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default(),
+        port: number,
+    });
+    ports.collect()
 }
 
 fn controller_of(pod: &Pod) -> Option<String> {

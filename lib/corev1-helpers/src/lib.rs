@@ -20,5 +20,5 @@ pub use node_affinity::{
     node_selector_matches, node_term_matches, pod_matches_node, required_node_affinity, required_node_affinity_matches,
     selector_matches_node,
 };
-pub use pod::{TypedPod, is_pod_terminal, is_sidecar};
+pub use pod::{TypedPod, host_ports, is_pod_terminal, is_sidecar};
 pub use tolerations::{pod_tolerates, tolerates, tolerates_any, toleration_seconds};

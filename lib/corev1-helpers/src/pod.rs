@@ -7,7 +7,7 @@ use component_helpers::resource::{
     ContainerResources, ContainerType, Field, Options, PodView, ResourceList, StatusResources, aggregate_containers,
 };
 use component_helpers::{Quantity, is_pod_phase_terminal};
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 type ApiResourceList = BTreeMap<String, ApiQuantity>;
@@ -15,6 +15,13 @@ type ApiResourceList = BTreeMap<String, ApiQuantity>;
 /// Whether an init container runs as long as the pod does.
 pub fn is_sidecar(container: &Container) -> bool {
     ContainerType::of_init(container.restart_policy.as_deref()) == ContainerType::Sidecar
+}
+
+/// Returns the ports that occupy a port of the node for as long as the pod runs: those of its containers and sidecars with a `hostPort`.
+pub fn host_ports(spec: &PodSpec) -> impl Iterator<Item = (i32, &ContainerPort)> {
+    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
+    let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
+    ports.filter_map(|port| Some((port.host_port.filter(|number| *number > 0)?, port)))
 }
 
 /// Whether the pod's status says that it has ended for good.

@@ -80,9 +80,7 @@ impl Survey {
             }
             ("storageclasses", _, name) => {
                 self.has_local_class |= name == "local";
-                let marks =
-                    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-                self.has_default_class |= marks.iter().any(|mark| object.annotation(mark) == Some("true"));
+                self.has_default_class |= api_machinery::is_default_storage_class(object);
             }
             ("nodes", ..) => self.note_version(object.text(&["status", "nodeInfo", "kubeletVersion"]), "v1."),
             ("pods", "kube-system", _) => {

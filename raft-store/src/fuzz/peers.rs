@@ -121,9 +121,10 @@ fn incoming(data: &[u8]) -> bool {
 
 fn chunks() -> Vec<Vec<u8>> {
     let id = 5_u64.to_le_bytes();
-    let chunk = |offset: u64, content: &[u8]| [&id[..], &offset.to_le_bytes(), content].concat();
-    let plain = [(0, id.repeat(2)), (1, chunk(0, b"XBCSNAP\n")), (0, id.repeat(2)), (1, chunk(8, b"more of it"))];
-    let compressed = [(0, id.repeat(3)), (1, chunk(0, &lz4_flex::block::compress_prepend_size(b"XBCSNAP\n")))];
+    let chunk = |offset: u64, content: &[u8]| {
+        [&id[..], &offset.to_le_bytes(), &lz4_flex::block::compress_prepend_size(content)].concat()
+    };
+    let resumed = [(0, id.repeat(3)), (1, chunk(0, b"XBCSNAP\n")), (0, id.repeat(3)), (1, chunk(8, b"more of it"))];
     let encode = |calls: &[(u8, Vec<u8>)]| {
         let mut out = Vec::new();
         for (call, body) in calls {
@@ -132,7 +133,7 @@ fn chunks() -> Vec<Vec<u8>> {
         }
         out
     };
-    vec![encode(&plain), encode(&compressed)]
+    vec![encode(&resumed[..2]), encode(&resumed)]
 }
 
 fn appends() -> Vec<Vec<u8>> {

@@ -5,9 +5,10 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroU32;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api_machinery::{ObjectExt, Reason, Status};
+use component_helpers::{Rate, TokenBucket};
 use config_files::{ConfigError, decode_kind, require};
 use dyn_async::dyn_async;
 use parking_lot::Mutex;
@@ -74,9 +75,9 @@ impl LimitType {
 struct Buckets {
     limit: Limit,
     hasher: RandomState,
-    /// The token buckets of the Event rate limit. They are keyed by a hash, because the original key may be long. Each bucket holds the
-    /// time of its last use and the tokens left at that time.
-    buckets: HashMap<u64, (Instant, f64)>,
+    /// The token buckets of the Event rate limit. They are keyed by a hash, because the original key may be long. Each has the
+    /// time of its last use.
+    buckets: HashMap<u64, (Instant, TokenBucket)>,
 }
 
 impl Buckets {
@@ -85,7 +86,7 @@ impl Buckets {
     }
 
     fn take(&mut self, key: &str, now: Instant) -> bool {
-        let [qps, burst] = [self.limit.qps, self.limit.burst].map(|number| f64::from(number.get()));
+        let rate = Rate { interval: Duration::from_secs(1) / self.limit.qps.get(), burst: self.limit.burst.get() };
         let key = self.hasher.hash_one(key);
         let size = self.limit.cache_size.filter(|size| *size > 0).unwrap_or(DEFAULT_CACHE_SIZE);
         if self.buckets.len() >= size && !self.buckets.contains_key(&key) {
@@ -94,11 +95,9 @@ impl Buckets {
             let oldest = *uses.select_nth_unstable(size / 8).1;
             self.buckets.retain(|_, (used, _)| *used > oldest);
         }
-        let (used, tokens) = self.buckets.entry(key).or_insert((now, burst));
-        let available = burst.min(*tokens + qps * (now - *used).as_secs_f64());
-        let is_allowed = available >= 1.0;
-        (*used, *tokens) = (now, available - f64::from(is_allowed));
-        is_allowed
+        let (used, bucket) = self.buckets.entry(key).or_insert((now, TokenBucket::full(now)));
+        *used = now;
+        bucket.try_take(rate, now)
     }
 }
 
@@ -135,8 +134,6 @@ impl Admission for EventRateLimit {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -20,9 +20,7 @@ pub const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// still has.
 pub const FORMER_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 /// The annotation that marks a StorageClass as the default for claims that name no class.
-pub const IS_DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-/// The older name of [`IS_DEFAULT_CLASS`].
-pub const BETA_IS_DEFAULT_CLASS: &str = "storageclass.beta.kubernetes.io/is-default-class";
+pub const IS_DEFAULT_CLASS: &str = api_machinery::DEFAULT_STORAGE_CLASS_MARKS[0];
 /// The provisioner of classes whose volumes are made by hand.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The binding mode of classes whose claims wait for a pod.

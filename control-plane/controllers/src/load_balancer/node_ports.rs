@@ -125,12 +125,7 @@ fn external_ips(service: &Service) -> &[String] {
 /// Returns the host ports that a pod uses. The result is empty before the pod is scheduled and after it has finished.
 fn host_ports(pod: &Pod) -> Vec<String> {
     let spec = pod.spec.iter().filter(|spec| spec.node_name.is_some() && !is_terminal(pod));
-    let containers = spec.flat_map(|spec| {
-        let init = spec.init_containers.iter().flatten();
-        spec.containers.iter().chain(init.filter(|container| corev1_helpers::is_sidecar(container)))
-    });
-    let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    ports.filter_map(|one| Some(key(&port(one.protocol.as_deref(), one.host_port?)))).collect()
+    spec.flat_map(corev1_helpers::host_ports).map(|(number, one)| key(&port(one.protocol.as_deref(), number))).collect()
 }
 
 fn node_ports(service: &Service) -> Vec<String> {

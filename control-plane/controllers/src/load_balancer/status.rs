@@ -117,8 +117,12 @@ pub(super) fn granted_ports(service: &Service, wanted: &BTreeSet<Port>) -> BTree
     }
 }
 
+/// Returns whether the Service's addresses are those that this controller has named in its condition, whatever words stand beside them.
 fn has_our_ingress(service: &Service) -> bool {
-    condition(service).is_some_and(|c| c.message == served_at(&addresses(service)))
+    condition(service).is_some_and(|condition| {
+        let named = Vec::from_iter(condition.message.split([' ', ',']).filter_map(|word| word.parse::<IpAddr>().ok()));
+        condition.status == "True" && named == addresses(service)
+    })
 }
 
 fn served_at(addresses: &[IpAddr]) -> String {

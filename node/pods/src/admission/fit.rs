@@ -115,11 +115,8 @@ fn capacity(name: &str, attributes: &AdmitAttributes<'_>) -> Option<i64> {
     own.or_else(of_object).or((!of_cluster).then_some(0))
 }
 
-/// Returns the host ports that the pod occupies for as long as it runs.
 fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let sidecars = spec::init_containers(pod).iter().filter(|c| spec::is_sidecar(c));
-    let all = sidecars.chain(spec::containers(pod));
-    all.flat_map(|c| c.ports.iter().flatten()).filter(|p| p.host_port.is_some_and(|port| port > 0))
+    pod.spec.iter().flat_map(corev1_helpers::host_ports).map(|(_, port)| port)
 }
 
 fn collide(a: &ContainerPort, b: &ContainerPort) -> bool {

@@ -243,12 +243,10 @@ fn annotated(claim: &PersistentVolumeClaim, marks: &[(&str, &str)]) -> Persisten
     changed
 }
 
-/// Returns the name of the default StorageClass. If several are marked as the default, it is the newest, and of equally new ones the first
-/// by name.
+/// Returns the name of the default StorageClass.
 pub(super) fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
     let defaults = classes.iter().filter(|class| storage::is_default_class(class));
-    let newest = defaults.min_by_key(|class| (std::cmp::Reverse(class.created()), class.name()));
-    newest.map(|class| class.name().to_owned())
+    api_machinery::choose_default_class(defaults.map(|class| (class.created(), class.name()))).map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl Retirement {
             return Ok(());
         };
         if old.is_null() || old["provisioner"] == RANCHER {
-            let default = "storageclass.kubernetes.io/is-default-class";
+            let default = api_machinery::DEFAULT_STORAGE_CLASS_MARKS[0];
             new["metadata"] =
                 json!({"name": "local-path", "annotations": {default: old.annotation(default).unwrap_or("false")}});
             for field in ["reclaimPolicy", "allowedTopologies"].into_iter().filter(|field| !old[field].is_null()) {
