@@ -23,6 +23,7 @@ pub mod kubelet;
 pub mod kubernetes;
 mod layers;
 mod logging;
+mod maturity;
 pub mod metrics;
 pub mod migrate;
 pub mod network;

@@ -2,7 +2,7 @@
 
 use clap::{Command, CommandFactory};
 
-use super::Cli;
+use super::{Cli, maturity};
 
 /// The groups in which the help lists the commands. Commands that are not named here are listed last.
 const GROUPS: [(&str, &str); 6] = [
@@ -95,7 +95,7 @@ xebec version";
 
 /// Returns the clap definition of the command line, with its help.
 pub fn command() -> Command {
-    let root = Cli::command().mut_subcommands(|command| shape("xebec", command));
+    let root = maturity::mark("xebec", Cli::command()).mut_subcommands(|command| shape("xebec", command));
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     let mut commands = Vec::from_iter(root.get_subcommands().filter(|command| !command.is_hide_set()));
     for (title, names) in GROUPS {

@@ -1,8 +1,8 @@
 //! Writes docs/reference.md from the commands' own help, and fails when the page differs. `UPDATE_EXPECT=1` rewrites it.
 
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 
-use super::Cli;
+use super::help;
 
 const INTRODUCTION: &str = "# Commands, flags and configuration
 
@@ -95,6 +95,6 @@ fn sections(page: &mut String, name: &str, command: &Command) {
 #[test]
 fn command_line_reference_in_the_docs_matches_the_generated_help() {
     let mut page = INTRODUCTION.to_owned();
-    sections(&mut page, "xebec", &Cli::command());
+    sections(&mut page, "xebec", &help::command());
     expect_test::expect_file!["../../docs/reference.md"].assert_eq(&page);
 }
