@@ -228,7 +228,7 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
         let hold = |node: usize, release: bool| {
             nodes[node].block_on(move || async move {
                 let mut held = VirtualIp::open(address, None, 1).unwrap();
-                held.follow();
+                held.succeed_holder();
                 held.hold().await.unwrap();
                 held.hold().await.unwrap();
                 if release {

@@ -87,12 +87,16 @@ impl VirtualIp {
         Ok(links::find(&links::read(), address, interface)?.check()?)
     }
 
-    /// Records that another machine of this cluster leads. Call it every few seconds while that is so. If that leader holds the address,
-    /// this machine later takes it over at once, and probes only when it has expired there.
+    /// Listens to the leader. Call it every few seconds while another machine of this cluster leads. If that leader holds the address, this
+    /// machine later takes it over at once, and probes only when it has expired there.
     pub fn follow(&mut self) {
-        // A master of 0.5 sends no advertisements.
-        self.was_held = self.was_held.or(Some(true));
         self.receive_advertisements();
+    }
+
+    /// Acts as if the last leader had advertised the address.
+    #[cfg(test)]
+    pub(super) fn succeed_holder(&mut self) {
+        self.was_held = Some(true);
     }
 
     fn receive_advertisements(&mut self) {

@@ -22,8 +22,8 @@ impl<'a> Master<'a> {
         Self { host, state: Arc::new(parking_lot::Mutex::new(state)) }
     }
 
-    fn follow(&self) {
-        self.state.lock().0.follow();
+    fn succeed_holder(&self) {
+        self.state.lock().0.succeed_holder();
     }
 
     /// Leads for one round, and returns whether that succeeded.
@@ -53,7 +53,7 @@ fn virtual_ip_is_left_to_a_host_that_responds_late_also_by_the_next_leader() {
     }
     let (printer, hosts) = lan();
     let [first, second] = hosts.each_ref().map(|host| Master::new(host, 1));
-    second.follow();
+    second.succeed_holder();
     assert!(!first.takes_within(5));
     printer.ip(&format!("addr add {} dev lan", ADDRESSES[0]));
     assert!(!first.takes_within(20));
@@ -70,8 +70,8 @@ fn leader_keeps_the_virtual_ip_when_its_frozen_predecessor_wakes_up() {
     }
     let (_switch, hosts) = lan();
     let [former, leader] = hosts.each_ref().map(|host| Master::new(host, 1));
-    former.follow();
-    leader.follow();
+    former.succeed_holder();
+    leader.succeed_holder();
     // After these rounds, the leader probes and would yield to another host.
     assert!((0..12).all(|_| leader.lead()));
     assert!(former.lead());
