@@ -18,11 +18,11 @@ const QUOTA_FRACTION: u64 = 8;
 
 #[derive(Args, Debug, Clone, Default)]
 pub struct JournalArgs {
-    /// How long changes and deleted objects are kept for `xebec history` and `xebec undo`; 0 turns the journal off and empties it.
+    /// How long changes and deleted objects are kept for `xebec history` and `xebec undo`; 0 turns the history off and empties it.
     /// Use the same value on all masters [default: 7d].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     history_retention: Option<Duration>,
-    /// Size above which the journal drops old changes, first those of the busiest namespaces [default: 256Mi, or an eighth of a
+    /// Size above which the history drops old changes, first those of the busiest namespaces [default: 256Mi, or an eighth of a
     /// smaller --quota-backend-bytes].
     #[arg(long, value_name = "SIZE", value_parser = kubelet_config::size)]
     history_max_size: Option<u64>,
@@ -118,7 +118,7 @@ pub struct HistoryArgs {
     /// Output format.
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     pub output: Output,
-    /// Delete these changes from the journal, with the objects' earlier states.
+    /// Delete these changes from the history, with the objects' earlier states.
     #[arg(long, conflicts_with_all = ["limit", "diff", "show_secrets", "output"])]
     pub purge: bool,
     /// Purge without asking.
@@ -161,7 +161,7 @@ pub struct UndoArgs {
     /// Replace objects and fields that were written after the change.
     #[arg(long)]
     pub overwrite: bool,
-    /// Go on without the objects that conflict, are rejected, or are missing from the journal.
+    /// Go on without the objects that conflict, are rejected, or are missing from the history.
     #[arg(long)]
     pub partial: bool,
     /// How long to wait for the end of a deletion, and to retry after failures.

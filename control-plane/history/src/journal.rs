@@ -129,7 +129,7 @@ pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<St
     match store.get(&entry.states_key()).await {
         Ok((found, _)) => Ok(found.and_then(|found| States::decode(&found.value))),
         Err(StoreError::Internal(error)) => {
-            tracing::warn!(error, change = entry.change.id, "failed to read an object from the journal");
+            tracing::warn!(error, change = entry.change.id, "failed to read an object from the history");
             Ok(None)
         }
         Err(error) => Err(from_store(error)),

@@ -51,9 +51,9 @@ pub struct Limits {
 /// The reason why the journal is currently not recording changes.
 #[derive(Debug, thiserror::Error)]
 pub enum Pause {
-    #[error("the journal is turned off by --history-retention 0")]
+    #[error("the history is turned off by --history-retention 0")]
     Off,
-    #[error("changes arrive faster than the journal drops its old ones")]
+    #[error("changes arrive faster than the history drops its old ones")]
     Oversized,
     #[error("the datastore is close to its quota, or its disk is nearly full")]
     LowSpace,

@@ -122,7 +122,7 @@ impl History {
             match trim.await {
                 Ok(()) if expires => next_expiry = Instant::now() + expiry_interval,
                 Ok(()) => {}
-                Err(status) => tracing::warn!(%status, "failed to trim the journal; retrying"),
+                Err(status) => tracing::warn!(%status, "failed to trim the history; retrying"),
             }
         }
     }

@@ -138,7 +138,7 @@ impl<'a> Undo<'a> {
         let (targets, is_incomplete) = targets::of(&changes, &related);
         request.is_incomplete = is_incomplete;
         if is_incomplete {
-            let warning = "the journal holds only a part of this deletion; a backup has the rest";
+            let warning = "the history holds only a part of this deletion; a backup has the rest";
             request.warnings.push(warning.to_owned());
         }
         let (mut visible, mut uids) = (Vec::new(), HashSet::new());

@@ -36,7 +36,7 @@ impl Decision {
     }
 
     pub fn unreadable() -> Self {
-        Self::new(Effect::Conflict, "its earlier state cannot be read from the journal")
+        Self::new(Effect::Conflict, "its earlier state cannot be read from the history")
     }
 
     pub fn noted(self, note: impl Into<String>) -> Self {

@@ -22,7 +22,7 @@ pub(super) struct Request {
 }
 
 fn not_in_journal(wanted: &str) -> Status {
-    let why = format!("the journal has no {wanted} that you may see; `xebec history -A` lists the changes");
+    let why = format!("the history has no {wanted} that you may see; `xebec history -A` lists the changes");
     Status::new(410, Reason::Gone, why)
 }
 

@@ -18,7 +18,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(2);
 /// power and will never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 
-const INCOMPLETE: &str = "The journal lacks some of the deleted objects: take them from a backup (docs/backups.md)";
+const INCOMPLETE: &str = "The history lacks some of the deleted objects: take them from a backup (docs/backups.md)";
 
 pub struct Options {
     pub cluster: ClusterAccess,
@@ -99,7 +99,7 @@ pub async fn run(args: Options) -> Result<()> {
     })?;
     ensure!(args.partial || !is_incomplete, "{} {verb} undone only in part. {INCOMPLETE}", subject.to_lowercase());
     match left {
-        0 if is_incomplete => output::print(&format!("{subject} {verb} undone, except for what the journal lacks.")),
+        0 if is_incomplete => output::print(&format!("{subject} {verb} undone, except for what the history lacks.")),
         0 => output::print(&format!("{subject} {verb} undone.")),
         left => output::print(&format!("{subject} {verb} undone, except for {}.", output::counted(left, "object"))),
     }
