@@ -532,12 +532,7 @@ fn keep_heartbeat(store: Store, resolved: &ResolvedConfig, api: SocketAddr, stop
 
 /// Waits until the store has a quorum, and reloads the cluster's CA and keys if they were rotated while this master was down. Returns the
 /// masters' software versions, and the keys.
-async fn catch_up(
-    resolved: &ResolvedConfig,
-    store: &Store,
-    server: &Path,
-    pki: &Pki,
-) -> Result<Keys> {
+async fn catch_up(resolved: &ResolvedConfig, store: &Store, server: &Path, pki: &Pki) -> Result<Keys> {
     let (name, health) = (&resolved.node_name, &resolved.health);
     masters::quorum::wait(store, health).await;
     masters::clear_obsolete_alarms(store).await;

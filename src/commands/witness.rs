@@ -9,8 +9,8 @@ use machine::data_disk::DataDisk;
 use machine::health_socket;
 use machine::process::{StopSignals, notify_ready, notify_stopping};
 use machine::service::Service;
-use masters::witness::{Heartbeat, JOIN_AGAIN, Joined, quorum_check};
 use masters::data_dir;
+use masters::witness::{Heartbeat, JOIN_AGAIN, Joined, quorum_check};
 use raft_store::Store;
 
 use crate::cli::witness::WitnessArgs;

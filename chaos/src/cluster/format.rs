@@ -61,7 +61,6 @@ impl Cluster {
         }
         Ok(())
     }
-
 }
 
 /// Returns the files with this extension in all generations of the store's `part`, which is `log` or `state`.

@@ -160,7 +160,10 @@ impl<'a> Undo<'a> {
             uids.zip((0..).map(move |position| (stage, position)))
         });
         let positions = HashMap::from_iter(positions);
-        invariant(positions.len() == stages.iter().map(Vec::len).sum::<usize>(), "an undo has one target for each object");
+        invariant(
+            positions.len() == stages.iter().map(Vec::len).sum::<usize>(),
+            "an undo has one target for each object",
+        );
         Ok(Self { objects: Objects::new(caller.host), caller, request, positions, stages })
     }
 

@@ -85,11 +85,8 @@ impl Masters {
     pub fn into_extensions(self, current: settings::Current, interface: Option<String>) -> Vec<Arc<dyn Extension>> {
         let store = self.store.clone();
         let certificates = CertificatesApi { keys: self.keys.clone(), pki: self.pki.clone() };
-        let kubernetes = kubernetes_version::Api {
-            store: store.clone(),
-            current: current.clone(),
-            living: self.living.clone(),
-        };
+        let kubernetes =
+            kubernetes_version::Api { store: store.clone(), current: current.clone(), living: self.living.clone() };
         vec![
             Arc::new(keys::rotation::Api::new(self.keys.clone())),
             Arc::new(self),

@@ -41,7 +41,10 @@ impl Known {
     pub fn read_or_start_over(server: &Path) -> Self {
         Self::read(server).unwrap_or_else(|error| {
             let cause = error.root_cause().to_string();
-            tracing::warn!(cause, "cannot read the record of the cluster's tokens: taking the store's tokens as they are");
+            tracing::warn!(
+                cause,
+                "cannot read the record of the cluster's tokens: taking the store's tokens as they are"
+            );
             Self::default()
         })
     }
@@ -98,7 +101,8 @@ impl Known {
         } else if keys.has_same_token {
             Ok(())
         } else {
-            Self { tokens_revision: 0, tokens: serde_json::Value::Null, ..Self::read_or_start_over(server) }.write(server)
+            Self { tokens_revision: 0, tokens: serde_json::Value::Null, ..Self::read_or_start_over(server) }
+                .write(server)
         }
     }
 

@@ -98,12 +98,7 @@ pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
 
 /// Applies the flags with which this master was started to the cluster's settings, and returns the resulting settings record. The flags are
 /// applied to the settings in the store, or to `saved` if the store has none.
-pub async fn decide(
-    store: &Store,
-    options: &Options,
-    name: &str,
-    mut saved: ClusterSettings,
-) -> Result<Record> {
+pub async fn decide(store: &Store, options: &Options, name: &str, mut saved: ClusterSettings) -> Result<Record> {
     let server = options.data_dir.join("server");
     let has_file = read(&server)?.is_some();
     if !has_file && is_of_an_older_master(store).await? {

@@ -98,5 +98,4 @@ mod tests {
             assert_eq!(checked.is_ok(), opens, "{last} in {to}");
         }
     }
-
 }

@@ -16,7 +16,9 @@ impl Repairs {
     pub fn has_dispute(&self) -> bool {
         match fs::read(self.dispute_file()) {
             Err(error) => error.kind() != io::ErrorKind::NotFound,
-            Ok(recorded) => serde_json::from_slice(&recorded).ok().is_none_or(|id: u64| id == self.data_dir.identity.member_id),
+            Ok(recorded) => {
+                serde_json::from_slice(&recorded).ok().is_none_or(|id: u64| id == self.data_dir.identity.member_id)
+            }
         }
     }
 

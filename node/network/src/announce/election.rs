@@ -300,9 +300,15 @@ impl Election {
         let claimed = || outgoing.claims.iter().filter(|claim| claim.penalty.is_some());
         invariant(claimed().all(|claim| self.holds(claim.address)), "a node claims only addresses that it holds");
         invariant(claimed().count() >= outgoing.announce.len(), "an address is announced only with its claim");
-        invariant(!outgoing.probe.iter().any(|address| self.holds(*address)), "a node probes for no address that it holds");
+        invariant(
+            !outgoing.probe.iter().any(|address| self.holds(*address)),
+            "a node probes for no address that it holds",
+        );
         let mut holders = self.addresses.values().filter(|own| own.is_held());
-        invariant(holders.all(|own| own.had_holder), "a node does not hold an address that it has lost to another host");
+        invariant(
+            holders.all(|own| own.had_holder),
+            "a node does not hold an address that it has lost to another host",
+        );
         invariant(self.next_step() > now, "a step of the election leaves nothing due");
     }
 

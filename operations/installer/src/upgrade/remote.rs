@@ -372,5 +372,4 @@ mod tests {
             assert!(!path.join(name).exists(), "{name}");
         }
     }
-
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Curl, Etcdctl, Process, Program, StoreCluster, StoreProcess, binary, contains,
-    eventually, run,
+    Certificates, Curl, Etcdctl, Process, Program, StoreCluster, StoreProcess, binary, contains, eventually, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
