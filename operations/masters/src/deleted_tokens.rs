@@ -1,4 +1,6 @@
 //! Keeps join tokens deleted when a restore, a reset or a repair brings their Secrets back.
+//!
+//! Restoring a later snapshot after the master has run on an earlier one also deletes the tokens that were created between the two.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Checks that every test case that `docs/datastore/etcd-semantics.md` cites for one of its rules exists.
+//! Checks that every test case that `docs/development/etcd-semantics.md` cites for one of its rules exists.
 
 use tests::repository;
 
@@ -6,7 +6,7 @@ use super::cases;
 
 #[test]
 fn every_rule_in_the_etcd_semantics_page_names_only_existing_comparison_cases() {
-    let path = repository().join("docs/datastore/etcd-semantics.md");
+    let path = repository().join("docs/development/etcd-semantics.md");
     let text = std::fs::read_to_string(path).expect("the page is there");
     let known: Vec<&str> = cases::all()
         .chain(cases::PROMISES)
