@@ -27,7 +27,7 @@ use crate::config::ControlPlaneConfig;
 use crate::endpoints::LivingMasters;
 use crate::leader::{Leader, Leadership};
 use crate::leader_threads::LeaderThreads;
-use crate::network_policies::{self, NetworkPolicies};
+use crate::network_policies::NetworkPolicies;
 use crate::rotation::{self, Rotation};
 use crate::scrape_targets::ScrapeTargets;
 use crate::{api_services, cluster_dns, local_storage, own_node};

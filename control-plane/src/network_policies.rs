@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use source::{Change, POLICIES, Source};
+use source::{Change, Source};
 
 /// The number of batches of NetworkPolicy updates by which a node's stream may fall behind before the node is disconnected. The node gets a
 /// full snapshot when it reconnects.

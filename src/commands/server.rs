@@ -537,7 +537,7 @@ async fn catch_up(resolved: &ResolvedConfig, store: &Store, server: &Path, pki: 
     masters::quorum::wait(store, health).await;
     masters::clear_obsolete_alarms(store).await;
     masters::check_versions(store, name).await?;
-    Ok(Keys::open(store.clone(), server.to_owned(), pki.clone(), health).await?)
+    Keys::open(store.clone(), server.to_owned(), pki.clone(), health).await
 }
 
 /// Serves etcd's API to clients on other machines that have a certificate of the store's CA.

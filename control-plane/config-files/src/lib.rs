@@ -136,7 +136,7 @@ pub fn single_document<T: DeserializeOwned + Default>(text: &str) -> Result<T, C
 pub fn documents(text: &str) -> Result<Vec<Value>, ConfigError> {
     let mut documents: Vec<Value> = split(text)?;
     documents.retain(|document| !document.is_null());
-    documents.iter_mut().for_each(drop_nulls);
+    documents.iter_mut().for_each(component_helpers::drop_null_members);
     Ok(documents)
 }
 

@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use api_client::ObjectKey;
 use corev1_helpers::Labels;
-use corev1_helpers::is_sidecar;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodSpec, Toleration, Volume, WeightedPodAffinityTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;

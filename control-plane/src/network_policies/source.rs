@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use network_policy::{Budget, Key, Pod, State, Update};
 use tokio::task::coop::{consume_budget, unconstrained};
 
-pub(super) const POLICIES: (&str, &str) = ("networking.k8s.io", "networkpolicies");
+const POLICIES: (&str, &str) = ("networking.k8s.io", "networkpolicies");
 
 /// A function that turns the JSON of a watched NetworkPolicy, pod or namespace into an update for the nodes. Its second argument says
 /// whether the object was deleted.
