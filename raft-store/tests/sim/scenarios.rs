@@ -13,7 +13,7 @@ type Scenario = (&'static str, &'static [usize], fn(&mut World));
 /// The host of the witness, which each cluster of two gets.
 pub const WITNESS: usize = 2;
 
-const ALL: [Scenario; 30] = [
+const ALL: [Scenario; 29] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
