@@ -16,8 +16,8 @@ pub fn range() -> KeyRange {
 }
 
 /// Deletes the tokens that are older than the record of the master in `server` but missing from it, and records the others.
-pub async fn keep_deleted(store: &Store, server: &Path) -> Result<(), raft_store::Error> {
-    let known = Known::read_or_start_over(server);
+pub async fn keep_deleted(store: &Store, server: &Path) -> anyhow::Result<()> {
+    let known = Known::read_or_start_over(server)?;
     let stored = store.range(RangeRequest { range: range(), keys_only: true, ..RangeRequest::default() }).await?;
     let mut kept = BTreeSet::new();
     for token in stored.kvs {

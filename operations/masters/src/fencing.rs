@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use file_util::atomic_file;
 use tokio::sync::watch;
 
+use crate::json_file;
 use notice::{Key, Notice};
 pub use notify::notify_of_reset;
 pub use peer_port::PeerPort;
@@ -36,6 +37,13 @@ pub enum LeftOut {
         .server.join(FILE).display()
     )]
     SecondReset { api: String, server: PathBuf },
+    #[error(
+        "cannot read {}, which says that the cluster was restored or reset without this master ({cause}): run `{} --join \
+         https://MASTER:6443` here. If that cluster is lost too, delete the file",
+        .server.join(FILE).display(),
+        super::rejoin::command(.server)
+    )]
+    Unreadable { cause: String, server: PathBuf },
 }
 
 /// Tracks whether a restore or reset has left this master out of the cluster. Clones share the state.
@@ -66,7 +74,7 @@ impl Fenced {
     /// replaced its cluster, so that the master must stop. Fails if this master has already received such a notice for that cluster.
     pub fn admit(&self, server: &Path, cluster: u64) -> Result<(), LeftOut> {
         self.cluster.get_or_init(|| cluster);
-        shown(server, cluster).map_or(Ok(()), |notice| Err(outdated(server, &notice)))
+        shown(server, cluster)?.map_or(Ok(()), |notice| Err(outdated(server, &notice)))
     }
 
     /// Waits until a fencing notice stops this master, and returns the error to exit with.
@@ -97,25 +105,27 @@ impl Fenced {
     }
 }
 
-fn read(server: &Path) -> Option<Notice> {
-    serde_json::from_slice(&std::fs::read(server.join(FILE)).ok()?).ok()
+fn read(server: &Path) -> Result<Option<Notice>, LeftOut> {
+    let unreadable =
+        |error: anyhow::Error| LeftOut::Unreadable { cause: error.root_cause().to_string(), server: server.to_owned() };
+    json_file::read(&server.join(FILE), "rejoin").map_err(unreadable)
 }
 
 /// Returns the stored notice that says that a reset or restore has replaced the cluster with the id `cluster`, if this master has received
 /// one.
-fn shown(server: &Path, cluster: u64) -> Option<Notice> {
-    read(server).filter(|notice| notice.ends(cluster))
+fn shown(server: &Path, cluster: u64) -> Result<Option<Notice>, LeftOut> {
+    Ok(read(server)?.filter(|notice| notice.ends(cluster)))
 }
 
-/// Returns the API URL of the master whose fencing notice stopped this master, or `None` if there is no such notice.
+/// Returns the API URL of the master whose fencing notice stopped this master, or `None` if no such notice can be read.
 pub fn successor(server: &Path) -> Option<String> {
-    read(server).map(|notice| notice.api)
+    read(server).ok()?.map(|notice| notice.api)
 }
 
 /// Rejects a reset if this master has a fencing notice that says that `cluster` was already replaced by a restore or reset. A second reset
 /// would create a second cluster.
 pub fn refuse_reset(server: &Path, cluster: u64) -> Result<(), LeftOut> {
-    shown(server, cluster)
+    shown(server, cluster)?
         .map_or(Ok(()), |notice| Err(LeftOut::SecondReset { api: notice.api, server: server.to_owned() }))
 }
 
@@ -133,6 +143,13 @@ mod tests {
         let server = tempfile::tempdir().unwrap();
         atomic_file::write_private(&server.path().join(notice::KEY_FILE), key).unwrap();
         server
+    }
+
+    #[test]
+    fn damaged_notice_still_keeps_the_master_from_serving_and_from_a_reset() {
+        let server = master("key");
+        std::fs::write(server.path().join(FILE), "{").unwrap();
+        assert!(Fenced::default().admit(server.path(), 1).is_err() && refuse_reset(server.path(), 1).is_err());
     }
 
     #[test]

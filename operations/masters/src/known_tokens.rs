@@ -37,27 +37,26 @@ impl Known {
         Ok(json_file::read(&server.join(FILE), fix)?.unwrap_or_default())
     }
 
-    /// Reads the record in order to bring it up to date from a store. One that cannot be read starts over.
-    pub fn read_or_start_over(server: &Path) -> Self {
-        Self::read(server).unwrap_or_else(|error| {
-            let cause = error.root_cause().to_string();
-            tracing::warn!(
-                cause,
-                "cannot read the record of the cluster's tokens: taking the store's tokens as they are"
-            );
-            Self::default()
-        })
+    /// Reads the record in order to bring it up to date from a store. A damaged one starts over, but a read that fails may succeed later.
+    pub fn read_or_start_over(server: &Path) -> anyhow::Result<Self> {
+        match Self::read(server) {
+            Err(error) if error.is::<serde_json::Error>() => {
+                tracing::warn!("the record of the cluster's tokens is damaged: taking the store's tokens as they are");
+                Ok(Self::default())
+            }
+            read => read,
+        }
     }
 
     /// Changes the record. A failure is only logged, because a master must start on a full disk.
     pub fn update(server: &Path, change: impl FnOnce(&mut Self)) {
-        let held = Self::read_or_start_over(server);
-        let mut known = held.clone();
-        change(&mut known);
-        if known != held
-            && let Err(error) = known.write(server)
-        {
-            let error = health::describe(&error);
+        let updated = Self::read_or_start_over(server).and_then(|held| {
+            let mut known = held.clone();
+            change(&mut known);
+            if known == held { Ok(()) } else { Ok(known.write(server)?) }
+        });
+        if let Err(error) = updated {
+            let error = format!("{error:#}");
             tracing::warn!(
                 error,
                 "failed to record the version of the cluster's tokens; a restore may bring back older ones"
@@ -95,18 +94,33 @@ impl Known {
     }
 
     /// Drops what does not hold with the keys that a restore or a join has decided on.
-    pub fn keep_if_valid(server: &Path, keys: &Decision) -> Result<(), atomic_file::Error> {
+    pub fn keep_if_valid(server: &Path, keys: &Decision) -> anyhow::Result<()> {
         if !keys.is_same_cluster {
-            Self::forget(server)
-        } else if keys.has_same_token {
-            Ok(())
-        } else {
-            Self { tokens_revision: 0, tokens: serde_json::Value::Null, ..Self::read_or_start_over(server) }
-                .write(server)
+            Self::forget(server)?;
+        } else if !keys.has_same_token {
+            Self { tokens_revision: 0, tokens: serde_json::Value::Null, ..Self::read_or_start_over(server)? }
+                .write(server)?;
         }
+        Ok(())
     }
 
     pub fn forget(server: &Path) -> Result<(), atomic_file::Error> {
         atomic_file::remove(&server.join(FILE))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_damaged_record_starts_over_and_none_that_is_unreadable_passes_for_empty() {
+        let server = tempfile::tempdir().unwrap();
+        let file = server.path().join(FILE);
+        std::fs::create_dir_all(&file).unwrap();
+        assert!(Known::read_or_start_over(server.path()).is_err());
+        std::fs::remove_dir(&file).unwrap();
+        std::fs::write(&file, "{").unwrap();
+        assert!(Known::read(server.path()).is_err() && Known::read_or_start_over(server.path()).is_ok());
     }
 }

@@ -53,13 +53,21 @@ impl Entries {
 
     /// Returns the renames that are still to be done, in order, each as a source and a target. An entry that is no longer in `new` has
     /// already been moved into `folder`.
-    fn renames(&self, folder: &Path, new: &Path, aside: &Path) -> Vec<(PathBuf, PathBuf)> {
-        let due = self.replace.iter().filter(|name| new.join(name).exists());
-        let old = due.clone().chain(&self.remove);
-        let old = old.filter(|name| folder.join(name).symlink_metadata().is_ok());
-        let out = old.map(|name| (folder.join(name), aside.join(name)));
-        out.chain(due.map(|name| (new.join(name), folder.join(name)))).collect()
+    fn renames(&self, folder: &Path, new: &Path, aside: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
+        let due = present(new, self.replace.iter())?;
+        let old = present(folder, due.iter().copied().chain(&self.remove))?;
+        let out = old.into_iter().map(|name| (folder.join(name), aside.join(name)));
+        Ok(out.chain(due.into_iter().map(|name| (new.join(name), folder.join(name)))).collect())
     }
+}
+
+/// Returns those of `names` that `folder` has.
+fn present<'a>(folder: &Path, names: impl Iterator<Item = &'a String>) -> io::Result<Vec<&'a String>> {
+    let found = names.filter_map(|name| match folder.join(name).symlink_metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        found => Some(found.map(|_| name)),
+    });
+    found.collect()
 }
 
 fn names_in(folder: &Path) -> io::Result<Vec<String>> {
@@ -184,7 +192,7 @@ fn complete(server: &Path) -> Result<Option<PathBuf>> {
     for new in &staged_within {
         ensure!(new.exists(), "a restore or rejoin is unfinished, and {} is missing: mount its disk", new.display());
     }
-    for (from, to) in renames(server, &plan) {
+    for (from, to) in renames(server, &plan).with_context(|| format!("cannot carry out {}", path.display()))? {
         rename(&from, &to).with_context(|| format!("cannot move {} to {}", from.display(), to.display()))?;
     }
     atomic_file::remove(&path)?;
@@ -196,13 +204,17 @@ fn complete(server: &Path) -> Result<Option<PathBuf>> {
 }
 
 /// Returns the plan's renames that are still to be done, in order.
-fn renames(server: &Path, plan: &Plan) -> Vec<(PathBuf, PathBuf)> {
-    let mut renames = plan.entries.renames(server, &server.join(NEW), &server.join(&plan.aside));
+fn renames(server: &Path, plan: &Plan) -> io::Result<Vec<(PathBuf, PathBuf)>> {
+    let mut renames = plan.entries.renames(server, &server.join(NEW), &server.join(&plan.aside))?;
     for (name, entries) in &plan.within {
         let place = lost_and_found(server, name);
-        renames.extend(entries.renames(&server.join(name), &place.join(STAGING), &place.join(&plan.aside).join(name)));
+        renames.extend(entries.renames(
+            &server.join(name),
+            &place.join(STAGING),
+            &place.join(&plan.aside).join(name),
+        )?);
     }
-    renames
+    Ok(renames)
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -309,7 +321,7 @@ mod tests {
                 continue;
             };
             let plan = staging.write_plan(&["left-out.json", "store"]).unwrap();
-            for (from, to) in &renames(server, &plan)[..cut] {
+            for (from, to) in &renames(server, &plan).unwrap()[..cut] {
                 rename(from, to).unwrap();
             }
             drop(staging);
@@ -345,7 +357,7 @@ mod tests {
             let staging = Staging::begin(server).unwrap();
             write_private(&staging.path().join("store/data"), "new").unwrap();
             let plan = staging.write_plan(&[]).unwrap();
-            for (from, to) in &renames(server, &plan)[..cut] {
+            for (from, to) in &renames(server, &plan).unwrap()[..cut] {
                 rename(from, to).unwrap();
             }
             drop(staging);
@@ -361,5 +373,14 @@ mod tests {
             let first = disk.path().join(LOST_AND_FOUND).join(plan.aside);
             assert_eq!(fs::read_to_string(first.join("store/data")).unwrap(), "old");
         }
+    }
+
+    #[test]
+    fn entry_that_cannot_be_looked_at_does_not_count_as_moved() {
+        let dir = tempfile::tempdir().unwrap();
+        let new = dir.path().join("loop");
+        std::os::unix::fs::symlink("loop", &new).unwrap();
+        let entries = Entries { replace: vec!["store".into()], remove: Vec::new() };
+        assert!(entries.renames(dir.path(), &new, dir.path()).is_err());
     }
 }

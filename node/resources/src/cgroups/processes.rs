@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::tree::subdirectories;
@@ -38,7 +39,7 @@ impl Cgroups {
 
     /// Returns whether the pod has a process.
     pub fn pod_runs(&self, uid: &str) -> bool {
-        possible_paths(uid).any(|path| !processes_below(&self.directory("memory", &path)).is_empty())
+        possible_paths(uid).any(|path| may_have_processes(&self.directory("memory", &path)))
     }
 
     /// Sends SIGKILL to all processes of the pod.
@@ -57,6 +58,20 @@ fn pod_uid(directory: &Path) -> Option<String> {
         Some(slice) => Some(slice.rsplit_once("-pod")?.1.replace('_', "-")),
         None => name.strip_prefix("pod").map(str::to_owned),
     }
+}
+
+/// Returns whether the cgroup or one below it has a process, or cannot be read although it exists.
+fn may_have_processes(directory: &Path) -> bool {
+    let look = || -> io::Result<bool> {
+        let mut has_process = !std::fs::read(directory.join("cgroup.procs"))?.is_empty();
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            has_process = has_process || (entry.file_type()?.is_dir() && may_have_processes(&entry.path()));
+        }
+        Ok(has_process)
+    };
+    // A cgroup that is removed during a read gives ENODEV.
+    look().unwrap_or_else(|error| !matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NODEV)))
 }
 
 pub(super) fn processes_below(directory: &Path) -> Vec<u32> {
@@ -93,10 +108,15 @@ mod tests {
             ("memory/system.slice/podman".to_owned(), "10\n"),
         ] {
             std::fs::create_dir_all(root.path().join(&path)).expect("a cgroup");
+            for parent in Path::new(&path).ancestors().map(|parent| root.path().join(parent).join("cgroup.procs")) {
+                File::options().create(true).append(true).open(parent).expect("every cgroup has the file");
+            }
             std::fs::write(root.path().join(path).join("cgroup.procs"), processes).expect("processes");
         }
         let cgroups = Cgroups { tree: Tree::at(root.path().into()), ..Cgroups::detect(Driver::Cgroupfs) };
         assert_eq!(cgroups.pod_processes(), [("a-b".into(), vec![7, 8]), ("c".into(), vec![9])].into());
         assert_eq!(["a-b", "c", "empty", "none"].map(|uid| cgroups.pod_runs(uid)), [true, true, false, false]);
+        std::fs::create_dir_all(root.path().join("memory/kubepods/podunreadable/cgroup.procs")).expect("a cgroup");
+        assert!(cgroups.pod_runs("unreadable"));
     }
 }

@@ -101,7 +101,7 @@ pub async fn adopt_flags(keys: &Keys, options: &Options) -> Result<()> {
 pub async fn keep_newest(store: &Store, server: &Path) -> Result<()> {
     loop {
         let (revision, stored) = json_key::get::<serde_json::Value>(store, KEY).await?.unwrap_or_default();
-        let known = Known::read_or_start_over(server);
+        let known = Known::read_or_start_over(server)?;
         if revision < known.tokens_revision && stored != known.tokens {
             tracing::warn!("the store has older pre-shared tokens than this master: replacing them in the store");
             json_key::put(store, KEY, revision, &known.tokens).await?;

@@ -196,6 +196,7 @@ impl Restore {
             raft_store::cluster_id_in(&server.join(STORE))
         };
         let replaced = replaced.filter(|_| is_own);
+        replaced.map_or(Ok(()), |cluster| fencing::refuse_reset(server, cluster))?;
         let past = Past {
             store: match &current {
                 Some(current) => Some(former(current, current.cluster_id(), current.members())?),
@@ -255,7 +256,6 @@ fn succeed(
     keys: &Decision,
 ) -> Result<Others> {
     let own = current.own();
-    fencing::refuse_reset(server, current.cluster_id())?;
     refuse_clone(&own)?;
     let survey = Survey::take(server, keys.bundle(), past.addresses())?;
     let outcome = decide(&Facts { past, own: &own, with_quorum: &survey.with_quorum, is_unconfirmed_reset: false });

@@ -135,6 +135,17 @@ fn stops_the_other_without_its_store_and_cas(master: &mut Machine, other: &mut M
     stops_for_good(other)
 }
 
+/// Checks that a master that was left out can neither be reset nor restored, also if its store no longer opens.
+fn founds_no_second_cluster(master: &Machine, snapshot: &str) -> Result<()> {
+    let is_refused =
+        |arguments: &[&str]| contains(&format!("{:?}", on(master, arguments)), "restored or reset already");
+    is_refused(&["cluster", "reset"])?;
+    let mut damage = Command::new("find");
+    damage.arg(master.data_dir().join("server/store")).args(["-name", "MANIFEST-*", "-delete"]);
+    run(&mut damage, "")?.ok()?;
+    is_refused(&["cluster", "restore", snapshot])
+}
+
 #[test]
 fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let network = Network::new()?;
@@ -162,8 +173,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     stops_for_good(&mut second)?;
     second.spawn()?;
     stops_for_good(&mut second)?;
-    let again = on(&second, &["cluster", "reset"]).expect_err("a second cluster");
-    contains(&format!("{again:#}"), "restored or reset already")?;
+    founds_no_second_cluster(&second, &snapshot)?;
     on(&second, &["cluster", "rejoin"])?;
     start(&mut second)?;
     let seen = write(&second.kubectl()?, "after-the-rejoin")?;
