@@ -89,7 +89,7 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
     node.give(&packages.file("*.tar.gz")?)?;
     node.run("install -D -t /var/lib/xebec/agent/images /usr/share/xebec/images/*")?;
     node.run("dpkg --purge --force-depends xebec")?;
-    reader.follow(node, INSTALL, "The archive")?;
+    reader.follow(node, INSTALL, "The binary archive")?;
     let wrong = format!(
         "xebec install agent --server https://{}:6443 --token K10{:064}::abcdef.0123456789abcdef",
         reader.master, 0
