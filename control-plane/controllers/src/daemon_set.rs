@@ -36,7 +36,7 @@ use plan::{NodePods, POD_TEMPLATE_GENERATION, Plan, TEMPLATE_GENERATION};
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let sets = context.informer::<DaemonSet>();
     let nodes = context.informer::<Node>();
-    let expectations = Arc::new(Expectations::default());
+    let expectations = Expectations::new(queue);
     let revisions = context.informer::<ControllerRevision>();
     let batcher = Batcher::new(context, queue, LONG_BATCH);
     route_pods::<DaemonSet>(context, &batcher, expectations.clone(), selector);

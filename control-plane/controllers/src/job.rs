@@ -47,7 +47,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let jobs = context.informer::<Job>();
     let pods = context.informer::<Pod>();
-    let expectations = Arc::new(Expectations::default());
+    let expectations = Expectations::new(queue);
     let batcher = Batcher::new(context, queue, LONG_BATCH);
     route_pods::<Job>(context, &batcher, expectations.clone(), selector);
     enqueue_on_change(&jobs, queue);

@@ -47,7 +47,7 @@ struct ReplicaController<K: Replicated> {
 impl<K: Replicated> ReplicaController<K> {
     fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         let owners = context.informer::<K>();
-        let expectations = Arc::new(Expectations::default());
+        let expectations = Expectations::new(queue);
         let batcher = Batcher::new(context, queue, SHORT_BATCH);
         route_pods::<K>(context, &batcher, expectations.clone(), K::selector);
         enqueue_on_change(&owners, queue);

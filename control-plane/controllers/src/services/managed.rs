@@ -34,7 +34,7 @@ impl ManagedSlices {
     /// Creates the accessor for the EndpointSlices that `manager` manages, and queues a slice's Service whenever the slice changes. `O` is
     /// the kind that owns the slices.
     pub(super) fn new<O: Kind>(context: &Context, queue: &Batcher, manager: &'static str) -> Self {
-        let expectations = Arc::new(Expectations::default());
+        let expectations = Expectations::new(queue.queue());
         // Slices are never adopted.
         route_dependents::<O, EndpointSlice>(context, queue, expectations.clone(), |_| Selector::new(None));
         let slices = context.informer::<EndpointSlice>();

@@ -76,6 +76,10 @@ impl Batcher {
         }
     }
 
+    pub(crate) fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
     pub(crate) fn add(&self, key: ObjectKey) {
         self.queue.add_batched(key, self.churn.scale(self.period));
     }

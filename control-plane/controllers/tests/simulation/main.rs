@@ -22,8 +22,9 @@ use tokio::runtime::Builder;
 
 const TEST: &str = "rules_hold_for_every_seed";
 const SEEDS: Range<u64> = 0..8;
-/// Seeds in which an informer lags behind a new ReplicaSet, and behind a claim whose StatefulSet orphans it.
-const RARE_SEEDS: [u64; 2] = [3216, 3513];
+/// Seeds that found a fault: a pod and its claim that wait for each other, a creation that the informer never shows, and an informer that
+/// lags behind a new ReplicaSet, or behind a claim whose StatefulSet orphans it.
+const RARE_SEEDS: [u64; 4] = [576, 615, 3216, 3513];
 /// The time of day at which every simulation begins, since 1970.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// The virtual time between two looks at whether the user has finished.

@@ -101,7 +101,8 @@ impl Claims {
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     !node_name(pod).is_empty()
         && claim_names(pod).any(|(name, is_ephemeral)| {
-            name == claim.name() && (!is_ephemeral || !is_shut_down(pod) && is_made_for(claim, pod))
+            // A StatefulSet also makes a pod the owner of its claim, when it scales down with `whenScaled: Delete`.
+            name == claim.name() && if is_made_for(claim, pod) { !is_shut_down(pod) } else { !is_ephemeral }
         })
 }
 
@@ -143,6 +144,9 @@ mod tests {
         check(true, "its own", alone(), "n", own.clone());
         check(false, "made for a former pod", json!({"uid": "q"}), "n", own.clone());
         check(false, "its own, shut down", gone.clone(), "n", own);
-        check(true, "named, shut down", gone, "n", named);
+        check(false, "named and its own, shut down", gone.clone(), "n", named.clone());
+        let mut stranger = gone;
+        stranger["uid"] = json!("q");
+        check(true, "named, shut down", stranger, "n", named);
     }
 }
