@@ -31,6 +31,7 @@ impl Operator {
             .replace("192.0.2.11", &self.master)
             .replace("replaced/TIME", "$(dirname /var/lib/xebec/server/replaced/*/store)")
             .replace("FILE", "/root/snapshot")
+            .replace("SERVER_TOKEN", &self.token)
             .replace("K10…", &self.token);
         let printed = on.run(&format!("export KUBECONFIG=/var/lib/xebec/server/admin.kubeconfig\n{script}"))?;
         println!("$ {script}\n{printed}");
