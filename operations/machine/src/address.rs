@@ -3,22 +3,24 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
 use std::time::Duration;
 
+use file_util::atomic_file;
 use futures::future::BoxFuture;
 use health::{Check, Health};
+use nix::net::if_::if_nametoindex;
 use node::SecondAddress;
 use tokio::time::sleep;
 
 use crate::detect::{Assigned, Search, addresses, second};
 
 const POLL: Duration = Duration::from_secs(1);
-/// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed. It applies
-/// if the new address is on the interface that had the old one.
-const SAME_INTERFACE_POLLS: u32 = 3;
-/// The number of polls after which a new address on another interface counts as a change of the machine's address. It is higher than
-/// `SAME_INTERFACE_POLLS`, because the original interface may be down only for a moment.
-const OTHER_INTERFACE_POLLS: u32 = 60;
+/// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
+const CONFIRMING_POLLS: u32 = 3;
+/// The file in the data directory that names the interface on which the machine's address was last detected.
+const INTERFACE_FILE: &str = "network-interface";
+const LOST_FIX: &str = "check the link and DHCP (`ip address`, `ip route`); to move to another interface, restart Xebec";
 
 fn check(health: &Health) -> Check {
     health.check(
@@ -30,22 +32,27 @@ fn check(health: &Health) -> Check {
 
 /// Waits until an address by which other machines can reach this one is detected, and returns it. `search` gives the IP family and,
 /// optionally, the interface to use. In the meantime the health check `address` fails.
-pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
-    let check = check(health);
+pub async fn wait_for_address(search: &Search, data_dir: &Path, health: &Health) -> IpAddr {
+    let (check, file) = (check(health), data_dir.join(INTERFACE_FILE));
+    let recorded = std::fs::read_to_string(&file).ok();
     loop {
-        if let Some((_, address)) = search.assigned() {
+        let former = recorded.as_deref().filter(|name| if_nametoindex(*name).is_ok());
+        if let Some((interface, address)) = search.assigned(former) {
+            if former != Some(&interface)
+                && let Err(error) = atomic_file::write_private(&file, &interface)
+            {
+                tracing::warn!(%error, "failed to record the interface of this machine's address");
+            }
             check.pass();
             return address;
         }
         let family = if search.is_ipv6 { "IPv6" } else { "IPv4" };
-        match &search.interface {
-            Some(name) => {
-                check.fail(format_args!("waiting for an address: --network-interface {name} has no {family} address"))
-            }
-            None => check.fail(format_args!(
-                "waiting for an address: there is neither a default route nor exactly one address ({family})"
-            )),
-        }
+        let cause = match (&search.interface, former) {
+            (Some(name), _) => format!("--network-interface {name} has no {family} address"),
+            (None, Some(name)) => format!("there is no default route, and {name}, which had the last one, has none ({family})"),
+            (None, None) => format!("there is neither a default route nor exactly one address ({family})"),
+        };
+        check.fail(format_args!("waiting for an address: {cause}"));
         sleep(POLL).await;
     }
 }
@@ -63,11 +70,11 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
     check.pass();
 }
 
-/// Waits until the machine has lost the address `current`, and returns the new default address. While it still has `current`, changes of
-/// routes, such as a VPN's, are ignored.
+/// Waits until the interface of the address `current` has another one in its place, and returns that. While the machine still has `current`,
+/// changes of routes, such as a VPN's, are ignored.
 pub async fn address_changed(current: IpAddr, interface: Option<String>, health: &Health) -> IpAddr {
     let search = Search { is_ipv6: current.is_ipv6(), interface };
-    follow(Some(current), || search.assigned(), &check(health)).await
+    follow(Some(current), |former| search.assigned(former), &check(health)).await
 }
 
 /// How a node finds and follows its address of the cluster's second IP family.
@@ -78,17 +85,17 @@ fn second_changed(primary: IpAddr, current: Option<IpAddr>, health: &Health) -> 
     let check = health.check("second-address", "check the link, the router and DHCP (`ip address`, `ip route`)");
     check.pass();
     Box::pin(async move {
-        follow(current, || second(primary), &check).await;
+        follow(current, |_| second(primary), &check).await;
     })
 }
 
-/// Waits until the machine lacks the address `current`, and `detect` has found another one for long enough. Without a `current` one, the
-/// first will do.
-async fn follow(current: Option<IpAddr>, detect: impl Fn() -> Option<Assigned>, check: &Check) -> IpAddr {
+/// Waits until the machine lacks the address `current`, and `detect` has found another one on the same interface for long enough. Without a
+/// `current` one, the first will do.
+async fn follow(current: Option<IpAddr>, detect: impl Fn(Option<&str>) -> Option<Assigned>, check: &Check) -> IpAddr {
     let Some(current) = current else {
         loop {
             sleep(2 * POLL).await;
-            if let Some((_, new)) = detect() {
+            if let Some((_, new)) = detect(None) {
                 tracing::info!(%new, "this machine has a second address now: restarting with it");
                 return new;
             }
@@ -97,14 +104,13 @@ async fn follow(current: Option<IpAddr>, detect: impl Fn() -> Option<Assigned>, 
     let mut change = Change::default();
     loop {
         let held = addresses().find(|(_, own)| *own == current);
-        let candidate = if held.is_none() || is_link_local(current) { detect() } else { None };
-        // A link-local address only stands in until DHCP responds.
-        let is_replaced = is_link_local(current) && candidate.as_ref().is_some_and(|c| c.1 != current);
         match held {
             Some(_) => check.pass(),
-            None => check.fail(format_args!("this machine no longer has its address {current}")),
+            None => check.fail_with_fix(format_args!("this machine no longer has its address {current}"), LOST_FIX),
         }
-        let held = held.filter(|_| !is_replaced).map(|(interface, _)| interface);
+        // A link-local address only stands in until DHCP responds, on any interface.
+        let held = held.filter(|_| !is_link_local(current)).map(|(interface, _)| interface);
+        let candidate = if held.is_none() { detect(change.interface.as_deref()) } else { None };
         if let Some(new) = change.observe(held, candidate) {
             tracing::warn!(old = %current, %new, "this machine's address has changed: restarting with the new one");
             return new;
@@ -120,7 +126,8 @@ fn is_link_local(address: IpAddr) -> bool {
 /// Detects, from successive polls, whether the machine's address has changed.
 #[derive(Default)]
 struct Change {
-    /// The network interface on which the machine's current IP address was last seen.
+    /// The network interface on which the machine's current IP address was last seen. No other one can supply its successor: a switch that
+    /// restarts would move the machine to its VPN or its storage network.
     interface: Option<String>,
     /// The candidate address that would replace the current one, and the number of consecutive polls that have seen it.
     pending: Option<(Assigned, u32)>,
@@ -135,14 +142,13 @@ impl Change {
             self.interface = held;
             return None;
         }
-        let candidate = candidate.filter(|(_, address)| !is_link_local(*address))?;
+        let is_home = |name: &String| self.interface.as_ref().is_none_or(|home| home == name);
+        let candidate = candidate.filter(|(name, address)| is_home(name) && !is_link_local(*address))?;
         let before = before.filter(|(pending, _)| *pending == candidate);
         let polls = before.map_or(0, |(_, polls)| polls) + 1;
-        let needed =
-            if self.interface.as_ref() == Some(&candidate.0) { SAME_INTERFACE_POLLS } else { OTHER_INTERFACE_POLLS };
         let address = candidate.1;
         self.pending = Some((candidate, polls));
-        (polls >= needed).then_some(address)
+        (polls >= CONFIRMING_POLLS).then_some(address)
     }
 }
 
@@ -173,8 +179,7 @@ mod tests {
         assert_eq!(changed_at(&[(99, false, ""), (9, false, new)]), Some(102));
         assert_eq!(changed_at(&[(99, true, other)]), None, "a VPN");
         assert_eq!(changed_at(&[(99, false, "eth0 169.254.0.9")]), None);
-        let flaps = [(40, false, other), (1, true, other), (40, false, other)];
-        assert_eq!(changed_at(&flaps), None, "a link that is down for a while");
-        assert_eq!(changed_at(&[(99, false, other)]), Some(60));
+        assert_eq!(changed_at(&[(2, false, new), (1, true, new), (2, false, new)]), None);
+        assert_eq!(changed_at(&[(999, false, other)]), None, "a link that is down");
     }
 }

@@ -41,11 +41,12 @@ impl Search {
     /// Detects the machine's IP address, without sending a packet. It is the address of the configured network interface, or else that of
     /// the default route's interface, or else the machine's only address.
     pub fn find(&self) -> Option<IpAddr> {
-        self.assigned().map(|(_, address)| address)
+        self.assigned(None).map(|(_, address)| address)
     }
 
-    pub(super) fn assigned(&self) -> Option<Assigned> {
-        self.choose(&lasting_addresses(), self.default_source())
+    /// Without a default route, only an address of the `former` interface counts: the others lead elsewhere while its link is down.
+    pub(super) fn assigned(&self, former: Option<&str>) -> Option<Assigned> {
+        self.choose(&lasting_addresses(), self.default_source(), former)
     }
 
     /// Returns the source address that the kernel would use for the default route, and its interface.
@@ -61,11 +62,11 @@ impl Search {
         addresses().find(|(_, own)| *own == source)
     }
 
-    fn choose(&self, lasting: &[Assigned], source: Option<Assigned>) -> Option<Assigned> {
+    fn choose(&self, lasting: &[Assigned], source: Option<Assigned>, former: Option<&str>) -> Option<Assigned> {
         // The kernel picks one of those when the real interface has none.
         let all = lasting.iter().filter(|(name, _)| !is_added(name) || self.interface.as_ref() == Some(name));
         let all = all.filter(|(_, address)| address.is_ipv6() == self.is_ipv6);
-        let interface = self.interface.as_ref().or(source.as_ref().map(|s| &s.0));
+        let interface = self.interface.as_deref().or(source.as_ref().map(|s| &*s.0)).or(former);
         let Some(interface) = interface else {
             // Sites without a network beyond their own often have no default route.
             let mut real = all.filter(|(name, _)| name != "lo" && !name.starts_with("br-"));
@@ -89,7 +90,7 @@ pub(super) fn second(primary: IpAddr) -> Option<Assigned> {
     let (interface, _) = addresses().find(|(_, own)| *own == primary).unzip();
     let interfaces = [interface.filter(|name| name != "lo"), None].into_iter();
     let mut searches = interfaces.map(|interface| Search { is_ipv6, interface });
-    searches.find_map(|search| search.assigned())
+    searches.find_map(|search| search.assigned(None))
 }
 
 /// Whether the server at `https://HOST:PORT` has IPv6 addresses only.
@@ -158,7 +159,7 @@ mod tests {
         ] {
             let search = Search { is_ipv6: true, interface: interface.map(str::to_owned) };
             let source = source.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
-            let found = search.choose(&lasting, source).map(|(_, ip)| ip.to_string());
+            let found = search.choose(&lasting, source, None).map(|(_, ip)| ip.to_string());
             assert_eq!(found.as_deref(), expected, "{interface:?}");
         }
     }

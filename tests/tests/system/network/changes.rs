@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tests::{Curl, Machine, Network, binary, contains, eventually, ready_nodes, run, xebec};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,6 +46,28 @@ fn second_address_is_never_that_of_the_cluster_dns_and_follows_a_new_prefix() ->
     sh(&node, "ip address add 2001:db8:2::10/64 dev eth0 nodad")?;
     eventually("the node follows", TIMEOUT, || has("2001:db8:2::10"))?;
     wait_for_check(&node, "second-address", None)
+}
+
+#[test]
+fn machine_that_starts_while_its_link_is_down_waits_for_it_beside_another_network() -> Result<()> {
+    let network = Network::new()?;
+    let mut node = Machine::prepare(binary()?, network.host(10)?, "server", "node", &[])?;
+    node.arguments.retain(|flag| !flag.starts_with("--node-ip="));
+    let address = node.host.address.to_string();
+    node.spawn()?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    node.kill()?;
+    sh(&node, "ip link add storage type bridge; ip address add 198.51.100.7/24 dev storage; ip link set storage up")?;
+    sh(&node, "ip -4 address flush dev eth0")?;
+    node.spawn()?;
+    eventually("it waits", TIMEOUT, || {
+        contains(&node.process.as_ref().context("not started")?.tail(), "eth0, which had the last one, has none")
+    })?;
+    sh(&node, &format!("ip address add {address}/24 dev eth0"))?;
+    eventually("it has its former address", TIMEOUT, || {
+        contains(&kubectl.run("get endpointslice kubernetes -o jsonpath={.endpoints[0].addresses}")?, &address)
+    })
 }
 
 #[test]
