@@ -1,5 +1,5 @@
 //! Terminates the shims of the agent's containerd that serve no container. Such a shim is left behind by a cancelled `RunPodSandbox` call.
-//! That happens when the agent is stopped during the call and, in Xebec 0.3.0 and earlier, whenever a starting pod was deleted.
+//! That happens when the agent is stopped during the call. A containerd that has lost its database leaves all its shims, with their pods.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,6 @@ pub(crate) async fn sweep_shims(cri: Cri) {
             continue;
         };
         for shim in unused.iter().filter(|shim| suspects.contains(*shim)) {
-            tracing::info!(id = shim.id, "ending a containerd shim that has no container");
             end(shim).await;
         }
         suspects = unused;
@@ -51,6 +50,12 @@ pub(crate) async fn sweep_shims(cri: Cri) {
             tokio::time::sleep(PERIOD).await;
         }
     }
+}
+
+/// Kills the shims that a containerd has forgotten when it has just started, before their pods can start a second time.
+pub(super) async fn end_forgotten(cri: &Cri) -> Result<(), Status> {
+    futures::future::join_all(unused_shims(cri).await?.iter().map(end)).await;
+    Ok(())
 }
 
 /// Returns the containerd shims that serve no container. Shim processes are listed before containers, so that a new shim does not appear
@@ -109,6 +114,7 @@ async fn end(shim: &Shim) {
     let Some(process) = process.filter(|_| Shim::of(shim.pid).as_ref() == Some(shim)) else {
         return;
     };
+    tracing::info!(id = shim.id, "ending a containerd shim that has no container");
     let bundle = proc_file(shim.pid, "cwd").read_link().ok();
     let children = processes().filter(|(pid, _)| parent(*pid) == Some(shim.pid));
     let children: Vec<_> = children.filter_map(|(pid, _)| Process::of(pid).ok()).collect();

@@ -15,7 +15,7 @@ use super::api::Api;
 use super::config::{Plugins, render};
 use super::desired::Desired;
 use super::fingerprint::Fingerprint;
-use super::{Containerd, ContainerdError, default_socket, log_file, process, recovery, state_dir, write_if_changed};
+use super::{Containerd, ContainerdError, default_socket, leaked_shims, log_file, process, recovery, state_dir, write_if_changed};
 use crate::cri::{Cri, Hold};
 
 /// The delay before the first restart of containerd. Each further delay is twice as long.
@@ -265,6 +265,9 @@ impl Containerd {
                 }
             }
             sleep(PROBE_PERIOD).await;
+        }
+        while leaked_shims::end_forgotten(&self.cri).await.is_err() {
+            sleep(STARTING_PERIOD).await;
         }
         self.load_check.pass();
         self.cri.gate().release(Hold::Containers);

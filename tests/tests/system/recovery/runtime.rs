@@ -109,6 +109,24 @@ fn shell(line: &str) -> Result<String> {
 }
 
 #[test]
+fn pod_does_not_run_twice_when_containerd_loses_its_database() -> Result<()> {
+    let mut node = Node::start()?;
+    node.run_pods(&["db"])?;
+    let (container, shim) = (node.status("db", "containerID")?, node.process("containerd-shim")?);
+    node.replaces_containerd(|node| {
+        std::fs::remove_file(node.path("containerd/root/io.containerd.metadata.v1.bolt/meta.db"))?;
+        shell(&format!("kill -9 {}", node.process("config.toml")?)).map(drop)
+    })?;
+    eventually("the pod has a new container", WAIT_TIMEOUT, || {
+        ensure!(![&*container, ""].contains(&&*node.status("db", "containerID")?));
+        Ok(())
+    })?;
+    let command_line = std::fs::read(format!("/proc/{shim}/cmdline")).unwrap_or_default();
+    ensure!(command_line.is_empty(), "the former copy still runs");
+    Ok(())
+}
+
+#[test]
 fn no_container_exit_is_missed_while_containerd_is_replaced() -> Result<()> {
     let mut node = Node::start()?;
     node.run_pods(&["stays", "exits", "removed", "shimless"])?;
