@@ -67,7 +67,12 @@ fn look(config: &AgentConfig, writes: bool) -> Option<(String, &'static str)> {
     }
     [&config.data_dir, Path::new(LOG_ROOT)].into_iter().filter(|_| writes).find_map(|directory| {
         let error = write_to(directory).err()?;
-        let fix = if error.kind() == io::ErrorKind::StorageFull { FIX } else { WRITE_FIX };
+        let fix = match error.kind() {
+            // Nothing would ever free a separate disk for logs, and pods run without their logs.
+            io::ErrorKind::StorageFull if directory == Path::new(LOG_ROOT) => return None,
+            io::ErrorKind::StorageFull => FIX,
+            _ => WRITE_FIX,
+        };
         Some((format!("cannot write to {}: {error}", directory.display()), fix))
     })
 }

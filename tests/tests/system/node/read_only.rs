@@ -27,10 +27,13 @@ fn node_with_a_read_only_disk_takes_no_new_pods_and_evicts_none() -> Result<()> 
     let conditions = kubectl.run("get node node-1 -o jsonpath={.status.conditions}")?;
     contains(&conditions, "cannot write to /var/log/pods: Read-only file system")?;
 
-    run(Command::new("umount").arg(LOGS), "")?.ok()?;
+    // A disk for logs that is merely full keeps no pod out.
+    let fill = format!("mount -t tmpfs -o size=4k logs {LOGS} && head -c 4096 /dev/zero >{LOGS}/filler");
+    run(Command::new("sh").args(["-c", &fill]), "")?.ok()?;
     eventually("it takes pods again", TIMEOUT, || {
         ensure!(taints()?.trim().is_empty());
         Ok(())
     })?;
+    run(Command::new("umount").args([LOGS, LOGS]), "")?.ok()?;
     contains(&phase()?, "Running")
 }
