@@ -20,7 +20,8 @@ const POLL: Duration = Duration::from_secs(1);
 const CONFIRMING_POLLS: u32 = 3;
 /// The file in the data directory that names the interface on which the machine's address was last detected.
 const INTERFACE_FILE: &str = "network-interface";
-const LOST_FIX: &str = "check the link and DHCP (`ip address`, `ip route`); to move to another interface, restart Xebec";
+const LOST_FIX: &str =
+    "check the link and DHCP (`ip address`, `ip route`); to move to another interface, restart Xebec";
 
 fn check(health: &Health) -> Check {
     health.check(
@@ -49,7 +50,9 @@ pub async fn wait_for_address(search: &Search, data_dir: &Path, health: &Health)
         let family = if search.is_ipv6 { "IPv6" } else { "IPv4" };
         let cause = match (&search.interface, former) {
             (Some(name), _) => format!("--network-interface {name} has no {family} address"),
-            (None, Some(name)) => format!("there is no default route, and {name}, which had the last one, has none ({family})"),
+            (None, Some(name)) => {
+                format!("there is no default route, and {name}, which had the last one, has none ({family})")
+            }
             (None, None) => format!("there is neither a default route nor exactly one address ({family})"),
         };
         check.fail(format_args!("waiting for an address: {cause}"));

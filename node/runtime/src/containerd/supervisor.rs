@@ -15,7 +15,9 @@ use super::api::Api;
 use super::config::{Plugins, render};
 use super::desired::Desired;
 use super::fingerprint::Fingerprint;
-use super::{Containerd, ContainerdError, default_socket, leaked_shims, log_file, process, recovery, state_dir, write_if_changed};
+use super::{
+    Containerd, ContainerdError, default_socket, leaked_shims, log_file, process, recovery, state_dir, write_if_changed,
+};
 use crate::cri::{Cri, Hold};
 
 /// The delay before the first restart of containerd. Each further delay is twice as long.

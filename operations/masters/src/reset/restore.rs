@@ -82,6 +82,20 @@ fn survey_for_new_machine(server: &Path, past: &Past, keys: &keys::Bundle) -> Re
     if past.is_copy { Ok(Survey::default()) } else { Survey::take(server, keys, past.addresses()) }
 }
 
+/// Returns whether this machine's store, or one of its former peers, says that the cluster has removed it.
+fn was_removed(server: &Path, current: Option<&StoppedMember>, keys: &keys::Bundle) -> Result<bool> {
+    let store = server.join(STORE);
+    let Some(own) = raft_store::cluster_id_in(&store).zip(raft_store::member_id_in(&store)) else {
+        return Ok(false);
+    };
+    let members = current.map(StoppedMember::members).unwrap_or_default();
+    if !members.is_empty() && members.iter().all(|member| member.id != own.1) {
+        return Ok(true);
+    }
+    let urls = members.into_iter().flat_map(|member| member.peer_urls).chain(peers::recorded(server));
+    Ok(Survey::take(server, keys, urls.collect())?.removed.contains(&own))
+}
+
 /// Returns the cluster that a restored store was taken from. An import has none.
 fn origin(restored: &StoppedMember) -> Result<Option<Former>> {
     match restored.predecessor()? {
@@ -188,7 +202,7 @@ impl Restore {
         let (is_copy, is_of_copy) = (copy::is_copy(server), is_of_copy(&restored)?);
         let keys = keys::for_restore(server, current.as_ref(), &self.keys, is_of_copy)?;
 
-        let is_own = keys.is_same_cluster && !is_copy;
+        let is_own = keys.is_same_cluster && !is_copy && !was_removed(server, current.as_ref(), keys.bundle())?;
         let current = current.filter(|_| is_own);
         let replaced = if is_pending {
             earlier.and_then(|found| found.replaced)

@@ -20,7 +20,8 @@ pub struct Former {
 /// What a machine knows of the clusters before its restore or reset.
 #[derive(Clone, Debug, Default)]
 pub struct Past {
-    /// The cluster of the machine's store. A test copy's does not count, nor one with other keys than the snapshot.
+    /// The cluster of the machine's store. That of a test copy or of a removed master does not count, nor one with other keys than the
+    /// snapshot.
     pub store: Option<Former>,
     /// The cluster of the snapshot. A reset and an import have none.
     pub snapshot: Option<Former>,

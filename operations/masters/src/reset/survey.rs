@@ -22,6 +22,8 @@ pub struct Survey {
     /// The id of the cluster at each peer URL that has responded.
     pub clusters: BTreeMap<String, u64>,
     pub with_quorum: BTreeSet<u64>,
+    /// The members that were removed, each as the id of its cluster and its own.
+    pub removed: BTreeSet<(u64, u64)>,
     /// Whether nobody could be asked, because the members' CA is lost. The former masters would reject a notice too.
     pub lacks_ca: bool,
 }
@@ -58,10 +60,11 @@ impl Survey {
             }
             let ask = async |url: String| Some((raft_store::survey(tcp, &url, PROBE_TIMEOUT).await?, url));
             for (member, url) in join_all(urls.clone().into_iter().map(ask)).await.into_iter().flatten() {
-                let MemberSurvey { cluster_id, peer_urls, leads_quorum, committed: index } = member;
+                let MemberSurvey { cluster_id, peer_urls, removed, leads_quorum, committed: index } = member;
                 // A follower shows a quorum by its progress, also where its leader cannot be reached from here.
                 let has_progressed = index.is_some_and(|index| *committed.entry(url.clone()).or_insert(index) < index);
                 survey.with_quorum.extend((leads_quorum || has_progressed).then_some(cluster_id));
+                survey.removed.extend(removed.into_iter().map(|id| (cluster_id, id)));
                 survey.clusters.insert(url, cluster_id);
                 urls.extend(peer_urls);
             }

@@ -99,6 +99,19 @@ fn restore_under_the_name_of_a_healthy_master_of_the_last_release_makes_a_copy()
 }
 
 #[test]
+fn restore_on_a_master_that_was_removed_while_it_was_off_makes_a_copy() -> Result<()> {
+    let network = Network::new()?;
+    let [first, mut second, mut retired] = three_masters(&network, &[])?;
+    let snapshot = on(&first, &["snapshot", "save"])?;
+    retired.kill()?;
+    eventually("it is removed", WAIT_TIMEOUT, || xebec(&first.kubeconfig(), &["member", "remove", "master-3"]))?;
+    contains(&on(&retired, &["cluster", "restore", &snapshot])?, "runs a copy")?;
+    start(&mut retired)?;
+    contains(&xebec(&retired.kubeconfig(), &["cluster", "settings"])?, "This cluster is a copy")?;
+    write(&second.kubectl()?, "after-the-rehearsal").map(drop)
+}
+
+#[test]
 fn restore_is_undone_by_a_restore_of_the_replaced_store() -> Result<()> {
     let network = Network::new()?;
     let [mut first, mut second, mut third] = three_masters(&network, &[])?;
