@@ -13,7 +13,7 @@ use nix::net::if_::if_nametoindex;
 use node::SecondAddress;
 use tokio::time::sleep;
 
-use crate::detect::{Assigned, Search, addresses, second};
+use crate::detect::{Assigned, Search, addresses, is_beside, second};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
@@ -77,7 +77,7 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
 /// changes of routes, such as a VPN's, are ignored.
 pub async fn address_changed(current: IpAddr, interface: Option<String>, health: &Health) -> IpAddr {
     let search = Search { is_ipv6: current.is_ipv6(), interface };
-    follow(Some(current), |former| search.assigned(former), &check(health)).await
+    follow(Some(current), |former| search.assigned(former), |_| true, &check(health)).await
 }
 
 /// How a node finds and follows its address of the cluster's second IP family.
@@ -88,13 +88,18 @@ fn second_changed(primary: IpAddr, current: Option<IpAddr>, health: &Health) -> 
     let check = health.check("second-address", "check the link, the router and DHCP (`ip address`, `ip route`)");
     check.pass();
     Box::pin(async move {
-        follow(current, |_| second(primary), &check).await;
+        follow(current, |_| second(primary), |current| is_beside(primary, current), &check).await;
     })
 }
 
 /// Waits until the machine lacks the address `current`, and `detect` has found another one on the same interface for long enough. Without a
-/// `current` one, the first will do.
-async fn follow(current: Option<IpAddr>, detect: impl Fn(Option<&str>) -> Option<Assigned>, check: &Check) -> IpAddr {
+/// `current` one, the first will do. An address that is not `is_final` only stands in until `detect` finds another.
+async fn follow(
+    current: Option<IpAddr>,
+    detect: impl Fn(Option<&str>) -> Option<Assigned>,
+    is_final: impl Fn(IpAddr) -> bool,
+    check: &Check,
+) -> IpAddr {
     let Some(current) = current else {
         loop {
             sleep(2 * POLL).await;
@@ -111,10 +116,10 @@ async fn follow(current: Option<IpAddr>, detect: impl Fn(Option<&str>) -> Option
             Some(_) => check.pass(),
             None => check.fail_with_fix(format_args!("this machine no longer has its address {current}"), LOST_FIX),
         }
-        // A link-local address only stands in until DHCP responds, on any interface.
-        let held = held.filter(|_| !is_link_local(current)).map(|(interface, _)| interface);
+        // A link-local address only stands in until DHCP responds.
+        let held = held.filter(|_| is_final(current) && !is_link_local(current)).map(|(interface, _)| interface);
         let candidate = if held.is_none() { detect(change.interface.as_deref()) } else { None };
-        if let Some(new) = change.observe(held, candidate) {
+        if let Some(new) = change.observe(held, candidate.filter(|(_, new)| *new != current)) {
             tracing::warn!(old = %current, %new, "this machine's address has changed: restarting with the new one");
             return new;
         }

@@ -93,6 +93,11 @@ pub(super) fn second(primary: IpAddr) -> Option<Assigned> {
     searches.find_map(|search| search.assigned(None))
 }
 
+/// Returns whether `address` is on the interface of `primary`, and is not deprecated there, as that of a former prefix is.
+pub(super) fn is_beside(primary: IpAddr, address: IpAddr) -> bool {
+    addresses().any(|(interface, own)| own == primary && lasting_addresses().contains(&(interface, address)))
+}
+
 /// Whether the server at `https://HOST:PORT` has IPv6 addresses only.
 pub fn has_only_ipv6(url: &str) -> bool {
     let uri = url.parse::<http::Uri>().unwrap_or_default();

@@ -37,14 +37,19 @@ fn second_address_is_never_that_of_the_cluster_dns_and_follows_a_new_prefix() ->
     };
     // The kernel would send from the only global address, which is that of the cluster DNS.
     contains(&sh(&node, "ip -6 address show dev lo scope global")?, "deprecated")?;
+    sh(&node, "ip link add vpn type bridge; ip link set vpn up; ip address add 2001:db8:7::10/128 dev vpn nodad")?;
+    eventually("the node has the only address", TIMEOUT, || has("2001:db8:7::10"))?;
     sh(&node, "ip address add 2001:db8:1::10/64 dev eth0 nodad")?;
-    eventually("the node has the address", TIMEOUT, || has("2001:db8:1::10"))?;
+    eventually("the node prefers that of its LAN", TIMEOUT, || has("2001:db8:1::10"))?;
 
     sh(&node, "ip address del 2001:db8:1::10/64 dev eth0")?;
     wait_for_check(&node, "second-address", Some("no longer has its address 2001:db8:1::10"))?;
     ready_nodes(&kubectl, 1)?;
     sh(&node, "ip address add 2001:db8:2::10/64 dev eth0 nodad")?;
     eventually("the node follows", TIMEOUT, || has("2001:db8:2::10"))?;
+    sh(&node, "ip address change 2001:db8:2::10/64 dev eth0 preferred_lft 0")?;
+    sh(&node, "ip address add 2001:db8:3::10/64 dev eth0 nodad")?;
+    eventually("the node leaves a deprecated prefix", TIMEOUT, || has("2001:db8:3::10"))?;
     wait_for_check(&node, "second-address", None)
 }
 
