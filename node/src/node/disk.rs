@@ -1,5 +1,6 @@
-//! The node's health check `disk`, which checks that the data directory has free bytes and inodes, and that it and the pods' logs can be
-//! written. While it fails, the DiskPressure condition is True, so the node takes no new pods. Only the eviction manager evicts any.
+//! The node's health check `disk`, which checks that the data directory has free bytes and inodes, and that it and the disks of logs,
+//! images and local volumes can be written. While it fails, the DiskPressure condition is True, so the node takes no new pods. Only the
+//! eviction manager evicts any.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,6 +12,7 @@ use health::{Check, Problem};
 use node_core::config::AgentConfig;
 use node_core::thresholds::{Signal, Thresholds};
 use node_runtime::logs::LOG_ROOT;
+use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -52,28 +54,27 @@ pub(super) fn pressure(config: &AgentConfig, problems: &[Problem]) -> Option<Str
     shortage_at(&config.kubelet.eviction_hard, &config.data_dir).or_else(reported)
 }
 
-/// Writes and syncs a file without a name, so that nothing stays behind.
+/// Writes and syncs a file without a name, so that nothing stays behind, on the disk that has or will have `directory`.
 fn write_to(directory: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(directory)?;
-    let mut file = tempfile::tempfile_in(directory)?;
+    let mut file = tempfile::tempfile_in(directory.ancestors().find(|path| path.exists()).unwrap_or(directory))?;
     file.write_all(b"x")?;
     file.sync_data()
 }
 
 /// Returns what is wrong with the disks, and its fix.
 fn look(config: &AgentConfig, writes: bool) -> Option<(String, &'static str)> {
-    if let Some(short) = shortage_at(&config.kubelet.eviction_hard, &config.data_dir) {
-        return Some((format!("{short} in {}", config.data_dir.display()), FIX));
+    let data = &config.data_dir;
+    if let Some(short) = shortage_at(&config.kubelet.eviction_hard, data) {
+        return Some((format!("{short} in {}", data.display()), FIX));
     }
-    [&config.data_dir, Path::new(LOG_ROOT)].into_iter().filter(|_| writes).find_map(|directory| {
+    let volumes = config.local_storage_path.clone().unwrap_or_else(|| data.join("storage"));
+    let directories = [data, Path::new(LOG_ROOT), &data.join("containerd/root"), &volumes];
+    directories.into_iter().filter(|_| writes).find_map(|directory| {
         let error = write_to(directory).err()?;
-        let fix = match error.kind() {
-            // Nothing would ever free a separate disk for logs, and pods run without their logs.
-            io::ErrorKind::StorageFull if directory == Path::new(LOG_ROOT) => return None,
-            io::ErrorKind::StorageFull => FIX,
-            _ => WRITE_FIX,
-        };
-        Some((format!("cannot write to {}: {error}", directory.display()), fix))
+        let is_broken = matches!(Errno::from_io_error(&error), Some(Errno::ROFS | Errno::IO));
+        let fix = if error.kind() == io::ErrorKind::StorageFull { FIX } else { WRITE_FIX };
+        // Pods run beside a full disk for logs or volumes, and nothing would ever free it.
+        (is_broken || directory == data).then(|| (format!("cannot write to {}: {error}", directory.display()), fix))
     })
 }
 
@@ -83,8 +84,10 @@ async fn report(check: &Check, data_dir: &Path, round: impl Future<Output = Opti
     let problem = match timeout(STALL_TIMEOUT, &mut round).await {
         Ok(problem) => problem,
         Err(_) => {
-            let cause =
-                format!("the disk of {} or {LOG_ROOT} has not responded for {STALL_TIMEOUT:?}", data_dir.display());
+            let cause = format!(
+                "the disk of {}, or of the logs, images or local volumes, has not responded for {STALL_TIMEOUT:?}",
+                data_dir.display()
+            );
             check.fail_with_fix(cause, WRITE_FIX);
             round.await
         }

@@ -35,5 +35,11 @@ fn node_with_a_read_only_disk_takes_no_new_pods_and_evicts_none() -> Result<()> 
         Ok(())
     })?;
     run(Command::new("umount").args([LOGS, LOGS]), "")?.ok()?;
+
+    let volumes = cluster.data_dir().join("agent/storage");
+    std::fs::create_dir_all(&volumes)?;
+    run(Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "volumes"]).arg(&volumes), "")?.ok()?;
+    eventually("the disk of the volumes counts too", TIMEOUT, || contains(&taints()?, "disk-pressure"))?;
+    run(Command::new("umount").arg(&volumes), "")?.ok()?;
     contains(&phase()?, "Running")
 }
