@@ -33,12 +33,16 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     }
     let is_ipv6 = options.address_search.is_ipv6;
     let primary = if is_ipv6 { "ip6" } else { "ip" };
-    let pods = settings.and_then(|s| s.cluster_cidrs.first().copied());
+    let of_pods = |is_ipv6, range| Source { is_ipv6, range, placeholder: "CLUSTER_CIDR" };
+    let pods = settings.map_or_else(
+        || vec![of_pods(is_ipv6, None)],
+        |s| s.cluster_cidrs.iter().map(|range| of_pods(range.addr().is_ipv6(), Some(*range))).collect(),
+    );
     let needs = Needs {
         ports: &ports,
         has_bridge,
         nodes: Source { is_ipv6, range: subnet(options), placeholder: "RANGE_OF_THE_NODES" },
-        pods: Source { is_ipv6, range: pods, placeholder: "CLUSTER_CIDR" },
+        pods: &pods,
     };
     let saved = output(&format!("{primary}tables-save"), &["-t", "filter"]).unwrap_or_default();
     let of_iptables = iptables_rule(primary, &saved);
@@ -50,8 +54,8 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     let check = |chain: &Value| {
         let ports = match chain["family"].as_str()? {
             family if family == primary || family == "inet" => &ports[..],
-            // Machines reach each other in the primary family.
-            "ip" | "ip6" if is_dual_stack => &[],
+            // Machines reach each other in the primary family, and probe each other in both.
+            "ip" | "ip6" if is_dual_stack => &[(PROBE_PORT, "udp")][..usize::from(has_bridge)],
             _ => return None,
         };
         check_chain(chain, &rules, Needs { ports, ..needs })
@@ -68,7 +72,8 @@ struct Needs<'a> {
     ports: &'a [(u16, &'a str)],
     has_bridge: bool,
     nodes: Source,
-    pods: Source,
+    /// The pods' range in each IP family.
+    pods: &'a [Source],
 }
 
 /// The subnet of this machine's address.
@@ -144,7 +149,8 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
         needs.ports.iter().copied().filter(is_closed).partition(|(port, _)| *port == PROBE_PORT);
     fixes.extend(firewall.open(&closed, needs.nodes));
     if !is_iptables && table != "firewalld" {
-        fixes.extend(firewall.open(&probes, needs.pods));
+        let ranges = needs.pods.iter().filter(|pods| family == "inet" || pods.is_ipv6 == (family == "ip6"));
+        fixes.extend(ranges.flat_map(|pods| firewall.open(&probes, *pods)));
     }
     let packets = if hook == "forward" { "forwarded" } else { "incoming" };
     (!fixes.is_empty()).then(|| PreflightFailure {
@@ -209,9 +215,25 @@ mod tests {
                 range: "192.0.2.0/24".parse().ok().filter(|_| !is_ipv6),
                 placeholder: "RANGE_OF_THE_NODES",
             };
-            let needs = Needs { ports: &[(6443, "tcp")], has_bridge: true, nodes, pods: nodes };
+            let needs = Needs { ports: &[(6443, "tcp")], has_bridge: true, nodes, pods: &[] };
             let lack = check_chain(&chain, &[&rule], needs);
             assert_eq!(lack.map(|lack| lack.fix).unwrap_or_default(), expect, "{text}");
+        }
+    }
+
+    #[test]
+    fn probes_are_let_in_for_each_family_that_the_chain_filters() {
+        let source = |range: &str| Source { is_ipv6: range.contains(':'), range: range.parse().ok(), placeholder: "" };
+        let pods = ["10.42.0.0/16", "fd42::/56"].map(source);
+        let needs = Needs { ports: &[(PROBE_PORT, "udp")], has_bridge: false, nodes: pods[0], pods: &pods };
+        for (family, expected) in [("inet", [true, true]), ("ip", [true, false]), ("ip6", [false, true])] {
+            let chain = json!({"family": family, "table": "own", "name": "in", "hook": "input", "policy": "drop"});
+            let fix = check_chain(&chain, &[], needs).unwrap().fix;
+            assert_eq!(
+                ["ip saddr 10.42.0.0/16", "ip6 saddr fd42::/56"].map(|rule| fix.contains(rule)),
+                expected,
+                "{fix}"
+            );
         }
     }
 
@@ -228,7 +250,7 @@ mod tests {
         ];
         let chain = json!({"family": "inet", "table": "own", "name": "in", "hook": "input", "policy": "drop"});
         let nodes = Source { is_ipv6: false, range: None, placeholder: "" };
-        let lack = check_chain(&chain, &rules.each_ref(), Needs { ports: &[], has_bridge: true, nodes, pods: nodes });
+        let lack = check_chain(&chain, &rules.each_ref(), Needs { ports: &[], has_bridge: true, nodes, pods: &[] });
         assert_eq!(lack.unwrap().fix, "nft insert rule inet own in handle 2 iifname xebec0 accept");
     }
 }
