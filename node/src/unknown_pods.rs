@@ -14,8 +14,8 @@ use node_runtime::cri::Cri;
 use tonic::Status;
 
 const PERIOD: Duration = Duration::from_secs(1);
-const FIX: &str = "reboot this machine; or end them with the tools of what started them, such as `xebec halt` with the former settings \
-                   or k3s-killall.sh; or go back to the former container runtime";
+const FIX: &str = "reboot this machine; or end them with the tools of what started them, such as `xebec halt` with the former data directory, \
+                   crictl or k3s-killall.sh; or go back to the former container runtime";
 /// The most processes that are named for one pod.
 const NAMED: usize = 5;
 
