@@ -108,8 +108,8 @@ pub(crate) fn refuse_new_peer_ca(server: &Path, member: &StoppedMember, keys: &k
     let running = Vec::from_iter(responses.filter(|(_, cluster)| replaces.contains(cluster)).map(|(url, _)| url));
     ensure!(
         running.is_empty(),
-        "the former masters at {} still run, and a new CA for the store's members would leave them as a second cluster: stop them, \
-         start this master again, and rejoin them with --join",
+        "the former masters or witness at {} still run, and a new CA for the store's members would leave them as a second cluster: stop \
+         them, start this master again, and rejoin the masters with --join",
         running.join(", ")
     );
     Ok(())

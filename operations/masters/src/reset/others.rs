@@ -83,7 +83,9 @@ impl fmt::Display for Others {
                 for url in BTreeSet::from_iter(addresses.iter().chain(self.survey.clusters.keys())) {
                     let effect = match self.survey.clusters.get(url) {
                         None => "it will be stopped as soon as it does",
-                        Some(cluster) if clusters.contains(cluster) && addresses.contains(url) => "it will be stopped",
+                        Some(cluster) if clusters.contains(cluster) && addresses.contains(url) => {
+                            "it will be stopped, unless it is a witness"
+                        }
                         Some(_) => "it will NOT be stopped, so stop it yourself unless it runs a test copy",
                     };
                     writeln!(f, "The master at {url} {}: {effect}.", self.response(url))?;
