@@ -77,7 +77,7 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
 /// changes of routes, such as a VPN's, are ignored.
 pub async fn address_changed(current: IpAddr, interface: Option<String>, health: &Health) -> IpAddr {
     let search = Search { is_ipv6: current.is_ipv6(), interface };
-    follow(Some(current), |former| search.assigned(former), |_| true, &check(health)).await
+    follow(Some(current), |former| search.successor(former), |_| true, &check(health)).await
 }
 
 /// How a node finds and follows its address of the cluster's second IP family.

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
+use nix::sys::socket::SockaddrStorage;
+
 /// An address and the name of its interface.
 pub(super) type Assigned = (String, IpAddr);
 
@@ -47,6 +49,14 @@ impl Search {
     /// Without a default route, only an address of the `former` interface counts: the others lead elsewhere while its link is down.
     pub(super) fn assigned(&self, former: Option<&str>) -> Option<Assigned> {
         self.choose(&lasting_addresses(), self.default_source(), former)
+    }
+
+    /// Detects the address that takes the place of a lost one. Without a default route, one with the prefix /32 does not: that is a virtual
+    /// address, which keepalived or kube-vip has left on the interface.
+    pub(super) fn successor(&self, former: Option<&str>) -> Option<Assigned> {
+        let (mut lasting, source) = (lasting_addresses(), self.default_source());
+        lasting.retain(|(_, address)| source.is_some() || !has_no_subnet(*address));
+        self.choose(&lasting, source, former)
     }
 
     /// Returns the source address that the kernel would use for the default route, and its interface.
@@ -114,6 +124,13 @@ pub(super) fn addresses() -> impl Iterator<Item = Assigned> {
         let address = ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))?;
         Some((device.interface_name, address))
     })
+}
+
+fn has_no_subnet(address: IpAddr) -> bool {
+    let ipv4 = |field: Option<SockaddrStorage>| Some(IpAddr::from(field?.as_sockaddr_in()?.ip()));
+    let mut devices = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    devices
+        .any(|device| ipv4(device.address) == Some(address) && ipv4(device.netmask) == Some(Ipv4Addr::BROADCAST.into()))
 }
 
 fn lasting_addresses() -> Vec<Assigned> {

@@ -1,6 +1,6 @@
 //! Tests that a node follows and reports changes of its host's network, and that a new cluster has VXLAN. Needs root.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tests::{Curl, Machine, Network, binary, contains, eventually, ready_nodes, run, xebec};
@@ -54,7 +54,7 @@ fn second_address_is_never_that_of_the_cluster_dns_and_follows_a_new_prefix() ->
 }
 
 #[test]
-fn machine_that_starts_while_its_link_is_down_waits_for_it_beside_another_network() -> Result<()> {
+fn machine_whose_link_is_down_takes_neither_a_virtual_address_nor_that_of_another_network() -> Result<()> {
     let network = Network::new()?;
     let mut node = Machine::prepare(binary()?, network.host(10)?, "server", "node", &[])?;
     node.arguments.retain(|flag| !flag.starts_with("--node-ip="));
@@ -62,8 +62,17 @@ fn machine_that_starts_while_its_link_is_down_waits_for_it_beside_another_networ
     node.spawn()?;
     let kubectl = node.kubectl()?;
     ready_nodes(&kubectl, 1)?;
-    node.kill()?;
     sh(&node, "ip link add storage type bridge; ip address add 198.51.100.7/24 dev storage; ip link set storage up")?;
+    sh(&node, "ip -4 address flush dev eth0; ip address add 192.0.2.7/32 dev eth0")?;
+    let since = Instant::now();
+    eventually("it has kept its address for twice as long as a change takes", TIMEOUT, || {
+        let log = node.process.as_ref().context("not started")?.tail();
+        assert!(!log.contains("address has changed"), "{log}");
+        ensure!(since.elapsed() > Duration::from_secs(6));
+        contains(&log, "no longer has its address")
+    })?;
+
+    node.kill()?;
     sh(&node, "ip -4 address flush dev eth0")?;
     node.spawn()?;
     eventually("it waits", TIMEOUT, || {
