@@ -56,7 +56,9 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => Err(error.into()),
     };
-    version.map(Some).with_context(|| format!("cannot read {}", path.display()))
+    version.map(Some).with_context(|| {
+        format!("cannot read {}; write the version of Xebec that last ran here into it", path.display())
+    })
 }
 
 /// Returns whether `folder`, such as `DATA_DIR/server`, is known to have last been used by a version before `version`.

@@ -47,7 +47,7 @@ pub enum SettingsError {
     WatchEnded,
     #[error(transparent)]
     DamagedKey(KeyError),
-    #[error("{path} is damaged")]
+    #[error("{path} is damaged; delete it, and the master takes the settings from its datastore")]
     DamagedFile { path: PathBuf, source: serde_json::Error },
     #[error("cannot read {path}")]
     Read { path: PathBuf, source: std::io::Error },
