@@ -45,7 +45,7 @@ fn web_page_is_live_only_while_it_knows_and_its_log_outlasts_failures() -> Resul
 
 #[test]
 fn web_page_shows_long_names_and_their_causes_at_every_width() -> Result<()> {
-    in_browser("layout.py", &Cluster::control_plane()?)
+    in_browser("widths.py", &Cluster::control_plane()?)
 }
 
 #[test]
