@@ -153,7 +153,7 @@ impl<'a> Charts<'a> {
             outcome => outcome.err(),
         };
         if let Some(error) = &error
-            && let Ok(true) = self.set_status(&mut chart, "Failed", &error.to_string()).await
+            && let Ok(true) = self.set_status(&mut chart, "Failed", &error.to_string(), None).await
         {
             self.record(&chart, EventType::Warning, "Failed", error.summary());
         }
@@ -240,6 +240,9 @@ impl<'a> Charts<'a> {
         }
         let has_begun = known.as_ref().is_some_and(|known| known.digest.is_empty());
         let (mut record, digest) = (known.unwrap_or_default(), inputs.digest());
+        // A saved copy of the HelmChart brings an earlier record back, together with its spec. It cannot bring the status back.
+        let is_deployed =
+            record.digest == digest && chart["status"]["digest"].as_str().is_none_or(|last| last == digest);
         record.storage = release.collection();
         record.created |= current.is_none() || is_from_k3s;
         record.verified &= was_guarded;
@@ -258,7 +261,7 @@ impl<'a> Charts<'a> {
                 return Err(ChartError::Overtaken(status.to_owned()));
             }
             record.overtaken = attempt.map(|own| own.revision);
-        } else if current.is_none() || record.digest != digest {
+        } else if current.is_none() || !is_deployed {
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
             }
@@ -269,7 +272,7 @@ impl<'a> Charts<'a> {
         (record.digest, record.attempt) = (digest, None);
         self.save(chart, &record).await?;
         let message = if record.kept.is_empty() { String::new() } else { kept_message(&record.kept) };
-        self.set_status(chart, "Deployed", &message).await?;
+        self.set_status(chart, "Deployed", &message, Some(&record.digest)).await?;
         Ok(())
     }
 
@@ -306,7 +309,7 @@ impl<'a> Charts<'a> {
         record.overtaken = None;
         self.save(chart, record).await?;
         if !has_begun {
-            self.set_status(chart, "Progressing", "").await?;
+            self.set_status(chart, "Progressing", "", Some("")).await?;
         }
         let deployed = tokio::select! {
             deployed = helm.deploy(operation, source, &inputs) => deployed,
@@ -404,8 +407,14 @@ impl<'a> Charts<'a> {
         self.patch(chart, "", json!({"metadata": metadata})).await
     }
 
-    /// Sets the HelmChart's status, and returns whether it has changed.
-    async fn set_status(&self, chart: &mut Value, reason: &str, message: &str) -> Result<bool, Status> {
+    /// Sets the HelmChart's status, and returns whether it has changed. `digest` is the record's, if that is known to be right.
+    async fn set_status(
+        &self,
+        chart: &mut Value,
+        reason: &str,
+        message: &str,
+        digest: Option<&str>,
+    ) -> Result<bool, Status> {
         let truth = |is_true| if is_true { "True" } else { "False" };
         let generation = chart.generation();
         let mut status = json!({"conditions": [
@@ -415,7 +424,8 @@ impl<'a> Charts<'a> {
         if reason == "Deployed" && !message.is_empty() {
             status["conditions"][0]["message"] = std::mem::replace(&mut status["conditions"][1]["message"], "".into());
         }
-        if chart["status"]["conditions"] == status["conditions"] {
+        status["digest"] = digest.map_or_else(|| chart["status"]["digest"].clone(), Value::from);
+        if ["conditions", "digest"].iter().all(|field| chart["status"][field] == status[field]) {
             return Ok(false);
         }
         // Until the adoption is recorded, the name of k3s' Job tells who installed the release.

@@ -86,7 +86,7 @@ fn chart() -> Value {
     ]);
     let condition =
         object(&[("type status reason message", typed("string")), ("observedGeneration", typed("integer"))]);
-    let status = object(&[("jobName", typed("string")), ("conditions", array(condition))]);
+    let status = object(&[("jobName digest", typed("string")), ("conditions", array(condition))]);
     let columns = [
         ("Chart", ".spec.chart"),
         ("Version", ".spec.version"),

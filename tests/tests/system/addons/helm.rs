@@ -458,3 +458,19 @@ fn objects_that_are_exported_edited_and_saved_as_a_manifest_come_to_rest() -> Re
     })?;
     setup.shows("shop", "2:edited::")
 }
+
+#[test]
+fn saved_copy_of_a_helm_chart_takes_the_release_back() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "saved"})))?;
+    setup.has_status("shop", "Deployed")?;
+    let mut saved: Value = serde_json::from_str(&setup.kubectl.run("get -n kube-system helmchart/shop -o json")?)?;
+    saved["metadata"].as_object_mut().expect("metadata").remove("resourceVersion");
+    setup.apply(&chart("shop", json!({"a": "edited"})))?;
+    setup.shows("shop", "2:edited::")?;
+    setup.has_status("shop", "Deployed")?;
+    setup.apply(&saved)?;
+    setup.shows("shop", "3:saved::")
+}
