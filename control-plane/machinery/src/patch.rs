@@ -22,10 +22,6 @@ use limits::Usage;
 /// The maximum number of operations in one JSON patch, as upstream.
 pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
 
-/// The size in bytes up to which a JSON patch is parsed without first counting its JSON values. A patch that small cannot exceed the limit
-/// on the number of values.
-const UNCOUNTED_BYTES: usize = 256 * 1024;
-
 /// A parsed JSON patch.
 #[derive(Debug, Clone)]
 pub struct JsonPatch(json_patch::Patch);
@@ -38,10 +34,13 @@ impl JsonPatch {
     /// Returns 400 if the document is not a JSON patch, and 413 if it has too many operations.
     pub fn parse(body: &[u8]) -> Result<JsonPatch, Status> {
         let bad = |error: &dyn Display| Status::bad_request(format!("error decoding patch: {error}"));
-        if body.len() > UNCOUNTED_BYTES {
-            parse_json(body).map_err(|error| bad(&error))?;
+        let mut operations = parse_json(body).map_err(|error| bad(&error))?.value;
+        // Go writes a list without operations as `null`, and reads a missing value as that.
+        for operation in operations.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+            operation.entry("value").or_insert(Value::Null);
         }
-        let patch: json_patch::Patch = serde_json::from_slice(body).map_err(|error| bad(&error))?;
+        let patch: Option<json_patch::Patch> = serde_json::from_value(operations).map_err(|error| bad(&error))?;
+        let patch = patch.unwrap_or_default();
         let count = patch.0.len();
         if count > MAX_JSON_PATCH_OPERATIONS {
             return Err(Status::new(
@@ -173,6 +172,9 @@ mod tests {
         let failing = JsonPatch::parse(br#"[{"op":"test","path":"/a/b","value":2}]"#).expect("valid");
         assert_eq!(failing.apply(&object).expect_err("test fails").code, 422);
         assert_eq!(JsonPatch::parse(b"{}").expect_err("no list").code, 400);
+        assert!(JsonPatch::parse(b"null").expect("Go's empty list").is_empty());
+        let without_value = JsonPatch::parse(br#"[{"op":"replace","path":"/a"}]"#).expect("valid");
+        assert_eq!(without_value.apply(&object).expect("applies"), json!({"a": null, "c": [1, 2]}));
         assert_eq!(
             apply_merge_patch(&object, &json!({"a": {"b": null, "d": 2}, "c": [9]})),
             json!({"a": {"d": 2}, "c": [9]})

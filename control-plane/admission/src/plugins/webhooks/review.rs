@@ -170,8 +170,8 @@ struct Response {
     warnings: Option<Vec<String>>,
 }
 
-/// The `patch` field of a webhook's response. Like Go's JSON decoder, it accepts the bytes as base64 or as an array of numbers. Operators
-/// written in Rust send the array.
+/// The `patch` field of a webhook's response. Like Go's JSON decoder, it accepts the bytes as base64, also with line breaks, or as an
+/// array of numbers. Operators written in Rust send the array.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Patch {
@@ -182,7 +182,7 @@ enum Patch {
 impl Patch {
     fn into_bytes(self) -> Result<Vec<u8>, String> {
         match self {
-            Patch::Encoded(text) => STANDARD.decode(text).map_err(|error| error.to_string()),
+            Patch::Encoded(text) => STANDARD.decode(text.replace(['\r', '\n'], "")).map_err(|error| error.to_string()),
             Patch::Plain(bytes) => Ok(bytes),
         }
     }

@@ -91,7 +91,7 @@ fn invalid_admission_review_responses_are_rejected() {
 
 #[test]
 fn webhook_response_patch_is_accepted_as_base64_or_as_an_array_of_bytes() {
-    for patch in [json!(STANDARD.encode("[]")), json!(b"[]")] {
+    for patch in [json!(STANDARD.encode("[]")), json!("W1\r\n0=\n"), json!(b"[]")] {
         let body = json!({
             "kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1",
             "response": {"uid": "u", "allowed": true, "patch": patch, "patchType": "JSONPatch"},
