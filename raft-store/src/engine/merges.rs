@@ -71,7 +71,7 @@ impl Engine {
         for family in Family::ALL {
             self.merge(family, BottommostLevelCompaction::ForceOptimized);
         }
-        self.collect_blobs(|blobs| blobs.garbage > 0)?;
+        self.collect_blobs(|blobs| blobs.garbage > 0, |_| true)?;
         if !self.merges.are_on() {
             return Err(EngineError::Unreadable("the files of a damaged database are not rewritten".to_owned()));
         }

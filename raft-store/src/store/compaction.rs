@@ -134,8 +134,9 @@ fn clean_and_flush(view: &ArcSwap<Applied>, floor: i64, disk: &Disk, removed: &m
         engine.flush()?;
         removed.bytes = 0;
     }
-    // The old files go only at the end. Until then the copy must not make the disk low.
-    let can_copy = |bytes: u64| disk.has_space_for(2 * bytes + 4 * limits::DISK_RESERVE_BYTES);
+    // The old files go only at the end. Until then the copy must not make the disk low, or else take what the state's own writes need.
+    let margin = 2 * if disk.has_space_for(disk.enough().bytes) { limits::DISK_RESERVE_BYTES } else { FOR_STATE.bytes };
+    let can_copy = |bytes: u64| disk.has_space_for(bytes + margin);
     // A blob becomes garbage only when a merge drops the reference to it.
     let tables = engine.table_bytes();
     let frees_blobs = removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES) && can_copy(tables);
@@ -143,7 +144,7 @@ fn clean_and_flush(view: &ArcSwap<Applied>, floor: i64, disk: &Disk, removed: &m
         engine.compact();
         removed.blob_bytes = 0;
     }
-    engine.collect_blobs(|blobs| blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES && can_copy(blobs.live))
+    engine.collect_blobs(|blobs| blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES, can_copy)
 }
 
 /// Gives the readers' `view` a new RocksDB snapshot of the same state, which releases the old snapshot. Does nothing if a newer batch has

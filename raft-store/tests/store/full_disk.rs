@@ -61,6 +61,29 @@ async fn sole_member_starts_on_a_full_disk_and_accepts_only_writes_allowed_to_us
 
 /// The ballast is gone here, as if another program took at once whatever the member releases.
 #[tokio::test(flavor = "multi_thread")]
+async fn disk_that_large_values_have_filled_recovers_when_most_of_them_are_removed() {
+    let disk = SmallDisk::mount(DISK_BYTES).unwrap();
+    let store = open(&Config::new(disk.path().join("data"))).await;
+    let mut count = 0;
+    while put_large(&store, count).await.is_ok() {
+        count += 1;
+    }
+    let mut revision = 0;
+    for number in (0..count).filter(|number| number % 4 != 0) {
+        revision = put(&store.with_reserve(), &format!("large/{number}"), "small").await;
+    }
+    let before = store.status().db_size;
+    store.compact(revision, true).await.unwrap();
+    until(|| store.status().db_size < before / 2 && !store.is_out_of_space()).await;
+    put(&store, "k", "again").await;
+    for number in (0..count).step_by(4) {
+        let request = RangeRequest { range: KeyRange::single(format!("large/{number}")), ..Default::default() };
+        assert_eq!(store.range(request).await.unwrap().kvs[0].value.len(), 256 << 10);
+    }
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn start_on_a_full_disk_writes_only_into_space_that_the_member_owns() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();
     let config = Config::new(disk.path().join("data"));
