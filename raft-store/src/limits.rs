@@ -252,6 +252,10 @@ pub const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 6;
 pub const ROUND_TRIP_SAMPLES: usize = 3;
 /// Time between two probes of another member.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The size of the probe by which followers try their links with large packets. It exceeds a jumbo frame.
+pub(crate) const LARGE_PROBE_BYTES: usize = 10 * 1024;
+/// Time between two large probes, while they succeed.
+pub(crate) const LARGE_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// The lag at which a member no longer counts as useful: a request that had to wait for a member this far behind would time out.
 pub const MAX_LAG: Duration = Duration::from_secs(10);
 /// How long after a member's return the others may still report that they cannot reach it: a probe times out, the next one succeeds, and

@@ -138,7 +138,11 @@ impl Redundancy {
 /// Returns a problem of each of the `members` that the member `who` cannot reach, although both respond.
 fn cut_links(who: &str, caller: &MemberHealth, members: &[Member]) -> Vec<(String, Problem)> {
     let unreachable = caller.cannot_reach.as_ref().filter(|_| caller.responds);
-    let problem = Problem::new(PEER, format!("the {who} cannot reach it"), "open the peer port between all members");
+    let problem = Problem::new(
+        PEER,
+        format!("the {who} cannot reach it"),
+        "open the peer port between all members, and check the MTU of their links",
+    );
     let cut = members.iter().filter(|called| unreachable.is_some_and(|ids| ids.contains(&called.health.id)));
     cut.map(|called| (called.who.clone(), problem.clone())).collect()
 }

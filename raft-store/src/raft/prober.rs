@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::integrity::Integrity;
 use super::query::{Durable, Query, Report};
@@ -56,6 +57,8 @@ struct Probed {
     keeps_up: bool,
     /// Whether the member lacked an entry at the probe before its latest, and has applied nothing since.
     is_stuck: bool,
+    /// Whether the last large probe has failed while the others succeeded, as with a wrong MTU.
+    loses_large_packets: bool,
 }
 
 impl Probed {
@@ -85,6 +88,10 @@ impl Prober {
 
     /// Probes the other members periodically. Never returns.
     pub async fn run(&self) {
+        tokio::join!(self.run_small(), self.run_large());
+    }
+
+    async fn run_small(&self) {
         let mut ticks = interval(limits::PROBE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut probes, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
@@ -101,6 +108,35 @@ impl Prober {
                     probes.extend(due.map(|id| self.probe(id)));
                 }
             }
+        }
+    }
+
+    /// Tries the links between followers with large packets. Entries would otherwise be the first, when one of them has become the leader.
+    async fn run_large(&self) {
+        loop {
+            let is_suspect = self.members.lock().values().any(|member| member.loses_large_packets);
+            sleep(if is_suspect { limits::PROBE_INTERVAL } else { limits::LARGE_PROBE_INTERVAL }).await;
+            join_all(self.member_ids().into_iter().map(|id| self.probe_large(id))).await;
+        }
+    }
+
+    async fn probe_large(&self, id: u64) {
+        let (me, began) = (self.peers.me.member, Instant::now());
+        let leader = self.raft.server_metrics().borrow_watched().current_leader;
+        let mut is_lost = false;
+        if id != me && leader.is_some_and(|leader| leader != me && leader != id) {
+            // A lost packet blocks its connection, and nothing else needs this one now.
+            let link = self.peers.link(id);
+            let Ok(connection) = link.connection(Lane::Entries).await else {
+                return;
+            };
+            let timeout = link.timers.response_timeout();
+            is_lost =
+                Query::Report.ask_padded::<Report>(limits::LARGE_PROBE_BYTES, &connection, timeout).await.is_err();
+        }
+        if let Some(member) = self.members.lock().get_mut(&id) {
+            member.loses_large_packets =
+                is_lost && member.responds && member.responds_since.is_some_and(|since| since <= began);
         }
     }
 
@@ -122,7 +158,7 @@ impl Prober {
             Err(_) => {
                 (member.responds, member.failed) = (false, Some(Instant::now()));
                 member.goal_before = None;
-                member.keeps_up = false;
+                (member.keeps_up, member.loses_large_packets) = (false, false);
             }
         }
         id
@@ -181,10 +217,13 @@ impl Prober {
         }
     }
 
-    /// Returns the other members that have not responded to their last probe, or whose first probe has not ended.
+    /// Returns the other members that have not responded to their last probe of either size, or whose first probe has not ended.
     fn unreachable(&self) -> BTreeSet<u64> {
         let (ids, members) = (self.member_ids(), self.members.lock());
-        let responds = |id: &u64| *id == self.peers.me.member || members.get(id).is_some_and(|member| member.responds);
+        let responds = |id: &u64| {
+            *id == self.peers.me.member
+                || members.get(id).is_some_and(|member| member.responds && !member.loses_large_packets)
+        };
         ids.into_iter().filter(|id| !responds(id)).collect()
     }
 
@@ -282,12 +321,17 @@ impl Prober {
                 (link.round_trip(), link.last_response(), link.is_incompatible());
             let members = self.members.lock();
             let member = members.get(&id).unwrap_or(&unknown);
+            let lossy = members.iter().filter(|(_, member)| member.loses_large_packets);
             let report = if id == me { &own } else { &member.report };
             MemberHealth {
                 id,
                 // A member that has just started replicates and serves before the next probe is due.
                 responds: id == me || member.responds || responded > member.failed,
-                cannot_reach: if id == me { Some(BTreeSet::new()) } else { cut_links(report, &members) },
+                cannot_reach: if id == me {
+                    Some(lossy.map(|(id, _)| *id).collect())
+                } else {
+                    cut_links(report, &members)
+                },
                 is_incompatible,
                 is_disk_low: low.contains(&id),
                 round_trip,

@@ -131,7 +131,19 @@ impl Query {
 
     /// Sends the query and returns the response.
     pub async fn ask<T: DeserializeOwned>(&self, connection: &Connection, timeout: Duration) -> Result<T, PeerError> {
-        let call = connection.start(Kind::Members, json(self).map_err(PeerError::Failed)?)?;
+        self.ask_padded(0, connection, timeout).await
+    }
+
+    /// Like [`Self::ask`], but fills the query up to `bytes` with blanks, which every version ignores.
+    pub async fn ask_padded<T: DeserializeOwned>(
+        &self,
+        bytes: usize,
+        connection: &Connection,
+        timeout: Duration,
+    ) -> Result<T, PeerError> {
+        let mut body = Vec::from(json(self).map_err(PeerError::Failed)?);
+        body.resize(body.len().max(bytes), b' ');
+        let call = connection.start(Kind::Members, body.into())?;
         let response = tokio::time::timeout(timeout, call).await.map_err(|_| PeerError::Timeout)??;
         serde_json::from_slice(&response).map_err(|error| {
             if !connection.is_incompatible.swap(true, Ordering::Relaxed) {

@@ -47,6 +47,20 @@ pub fn followers_apart(world: &mut World) {
     world.calm();
 }
 
+/// self-repair.md: "Followers also send each other 10 KiB every 30 s".
+pub fn followers_lose_large_packets(world: &mut World) {
+    let [leader, one, other] = roles(world);
+    world.pass(8_000);
+    world.net.lock().loses_large.insert((one, other));
+    world.pass(40_000);
+    for _ in 0..30 {
+        world.pass(1_000);
+        assert_eq!([leader, one, other].map(|at| largest_group(world, at)), [2; 3], "the link counts as working");
+    }
+    world.calm();
+    world.require("all three count again", |world| largest_group(world, leader) == 3);
+}
+
 /// self-repair.md: "If nobody takes over within about four seconds".
 pub fn transfer_without_taker(world: &mut World) {
     let [leader, gone, mute] = roles(world);

@@ -13,7 +13,7 @@ type Scenario = (&'static str, &'static [usize], fn(&mut World));
 /// The host of the witness, which each cluster of two gets.
 pub const WITNESS: usize = 2;
 
-const ALL: [Scenario; 29] = [
+const ALL: [Scenario; 30] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -38,6 +38,7 @@ const ALL: [Scenario; 29] = [
     ("hung-follower", &[3], disks::hung_follower),
     ("removal-beside-full-disk", &[5], disks::removal_beside_full_disk),
     ("followers-apart", &[3], links::followers_apart),
+    ("followers-lose-large-packets", &[3], links::followers_lose_large_packets),
     ("transfer-without-taker", &[3], links::transfer_without_taker),
     ("no-commits", &[3], links::no_commits),
     ("latency", &[2], timing::latency),
