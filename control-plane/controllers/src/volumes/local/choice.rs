@@ -121,7 +121,17 @@ pub(super) fn volume(
         let annotations = volume.metadata.annotations.get_or_insert_default();
         annotations.insert(CLASS_KEEP_DELETED.into(), duration.into());
     }
+    if is_ephemeral(claim) {
+        // Nothing could bring it back, and it would keep the claim of a StatefulSet's next pod from its room.
+        volume.metadata.annotations.get_or_insert_default().insert(KEEP_DELETED.into(), "0".into());
+    }
     volume
+}
+
+/// Returns whether the claim is that of a pod's ephemeral volume. A pod can also own its StatefulSet's claim, whose name ends with its own.
+fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
+    let mut pods = claim.metadata.owner_references.iter().flatten().filter(|owner| owner.kind == "Pod");
+    pods.any(|pod| claim.name().starts_with(&format!("{}-", pod.name)) && !claim.name().ends_with(&pod.name))
 }
 
 /// Builds the part of a PersistentVolume's spec that says where the volume is.
@@ -190,6 +200,17 @@ mod tests {
             json!({}),
             Err("a local volume cannot be made from a snapshot or another claim"),
         );
+    }
+
+    #[test]
+    fn ephemeral_volume_is_not_kept_but_that_of_a_stateful_set_is() {
+        for (name, expected) in [("db-0-scratch", 0), ("data-db-0", 86_400), ("db-0-db-0", 86_400)] {
+            let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "u"});
+            let claim =
+                serde_json::from_value(json!({"metadata": {"name": name, "ownerReferences": [owner]}})).unwrap();
+            let (class, node, made) = Default::default();
+            assert_eq!(keep_seconds(&volume(&claim, &class, &node, "v", &made), Some(&class)), Ok(expected), "{name}");
+        }
     }
 
     #[test]
