@@ -54,9 +54,6 @@ struct Record {
     /// The last attempt, until one has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<Attempt>,
-    /// The revision of an attempt that the owner has overtaken, until the next attempt. A rollback leaves its hooks running.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    overtaken: Option<u64>,
     /// The data objects that the last upgrade has dropped, and that have stayed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kept: Vec<String>,
@@ -68,6 +65,15 @@ struct Attempt {
     digest: String,
     /// The last revision that it can have written. A later one is the owner's.
     revision: u64,
+    /// The generations of the HelmChart and its HelmChartConfig. The owner's revision stays until one of them is edited.
+    #[serde(default)]
+    generations: [i64; 2],
+}
+
+impl Attempt {
+    fn new(digest: &str, revision: u64, chart: &Value, config: &Value) -> Option<Self> {
+        Some(Self { digest: digest.to_owned(), revision, generations: [chart, config].map(Value::generation) })
+    }
 }
 
 impl Record {
@@ -248,19 +254,17 @@ impl<'a> Charts<'a> {
         record.verified &= was_guarded;
         // An attempt of version 0.6 counts as one with the present inputs.
         if has_begun && record.attempt.is_none() {
-            record.attempt = Some(Attempt { digest: digest.clone(), revision: release.last_number(&self.api).await? });
+            record.attempt = Attempt::new(&digest, release.last_number(&self.api).await?, chart, config);
             self.save(chart, &record).await?;
         }
-        let attempt = record.attempt.as_ref().filter(|attempt| attempt.digest == digest);
+        let generations = [&*chart, config].map(Value::generation);
+        let attempt = record.attempt.as_ref().filter(|own| own.digest == digest && own.generations == generations);
         let is_overtaken = attempt.is_some_and(|own| current.as_ref().and_then(Revision::number) > Some(own.revision));
         if is_from_k3s && status == Some("deployed") {
             let message = "adopted the release that k3s installed, without an upgrade";
             self.record(chart, EventType::Normal, "Adopted", message.into());
         } else if is_overtaken {
-            if let Some(status) = status.filter(|status| *status != "deployed") {
-                return Err(ChartError::Overtaken(status.to_owned()));
-            }
-            record.overtaken = attempt.map(|own| own.revision);
+            return Err(ChartError::Overtaken(status.unwrap_or_default().to_owned()));
         } else if current.is_none() || !is_deployed {
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
@@ -293,7 +297,7 @@ impl<'a> Charts<'a> {
         let last = release.last_number(&self.api).await?;
         let attempt = record.attempt.as_ref().filter(|attempt| has_begun && last <= attempt.revision);
         let operation = self.prepare(release, current.as_ref(), attempt.is_some(), timeout).await?;
-        if let Some(own) = record.attempt.as_ref().map(|own| own.revision).or(record.overtaken)
+        if let Some(own) = record.attempt.as_ref().map(|own| own.revision)
             && let Some(failed) = release.unfinished(&self.api, own).await?
         {
             hooks::wait(&self.client, &failed, attempt.is_none_or(|attempt| attempt.digest != digest)).await?;
@@ -305,8 +309,7 @@ impl<'a> Charts<'a> {
         };
         let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
         inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
-        (record.digest, record.attempt) = (String::new(), Some(Attempt { digest: digest.clone(), revision: last + 1 }));
-        record.overtaken = None;
+        (record.digest, record.attempt) = (String::new(), Attempt::new(&digest, last + 1, chart, config));
         self.save(chart, record).await?;
         if !has_begun {
             self.set_status(chart, "Progressing", "", Some("")).await?;
@@ -318,7 +321,7 @@ impl<'a> Charts<'a> {
         };
         if let Err(error) = deployed {
             // Helm may have failed before it wrote a revision, and the next one is then the owner's.
-            record.attempt = Some(Attempt { digest, revision: release.last_number(&self.api).await?.min(last + 1) });
+            record.attempt = Attempt::new(&digest, release.last_number(&self.api).await?.min(last + 1), chart, config);
             self.save(chart, record).await?;
             return Err(error);
         }

@@ -35,7 +35,7 @@ pub enum ChartError {
     )]
     Busy(String),
     #[error(
-        "another helm command has left the release in the state {0}; it stays so until you change the chart or its values, or run `helm rollback`"
+        "this spec is not deployed: another helm command has followed the last attempt, and left the release in the state {0}; it stays so until you edit the spec"
     )]
     Overtaken(String),
     #[error("this attempt was ended, because another helm command has written a later revision")]

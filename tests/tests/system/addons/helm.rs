@@ -227,7 +227,7 @@ fn failed_upgrade_waits_for_its_hook_and_leaves_the_owners_rollback_alone() -> R
     eventually("the hook starts", WAIT_TIMEOUT, || setup.kubectl.run(start))?;
     setup.has_status("shop", "of the last attempt still runs")?;
     setup.sh("helm rollback shop 1")?;
-    setup.has_status("shop", "Deployed")?;
+    setup.has_status("shop", "in the state deployed; it stays so")?;
     setup.shows("shop", "1:good::")?;
     setup.apply(&chart("shop", json!({"a": "fixed"})))?;
     setup.shows("shop", "4:fixed::")?;
@@ -244,8 +244,15 @@ fn owners_rollback_ends_an_upgrade_that_waits_for_its_hook() -> Result<()> {
     setup.apply(&chart("shop", json!({"a": "bad", "hook": true})))?;
     eventually("the hook exists", WAIT_TIMEOUT, || setup.kubectl.run("get pod hook"))?;
     setup.sh("helm rollback shop 1")?;
-    setup.has_status("shop", "Deployed")?;
-    setup.shows("shop", "1:good::")
+    setup.has_status("shop", "in the state deployed; it stays so")?;
+    setup.shows("shop", "1:good::")?;
+    // An edit that changes no value asks for another attempt too.
+    setup.kubectl.run(r#"patch -n kube-system helmchart/shop --type=merge -p {"spec":{"timeout":"10m"}}"#)?;
+    let finish = r#"patch pod hook --subresource=status -p {"status":{"phase":"Succeeded"}}"#;
+    eventually("the upgrade succeeds", WAIT_TIMEOUT, || {
+        setup.kubectl.run(finish)?;
+        contains(&setup.kubectl.run("get configmap shop -o jsonpath={.data.shown}")?, ":bad:")
+    })
 }
 
 #[test]
