@@ -229,6 +229,14 @@ mod tests {
     }
 
     #[test]
+    fn floating_point_numbers_come_back_as_they_were_written() {
+        for number in (1..2000).map(|divisor| 1.0 / f64::from(divisor)) {
+            let text = format!("{number:?}");
+            assert_eq!(parse_json(text.as_bytes()).expect("valid").value.as_f64(), Some(number), "{text}");
+        }
+    }
+
+    #[test]
     fn json_objects_of_any_size_keep_their_key_order_and_the_last_value_of_a_duplicate_key() {
         for size in 1..3 * INITIAL_MEMBERS {
             let members: String = (0..size).map(|n| format!(r#""{n}":{{"a":{n}}},"#)).collect();
