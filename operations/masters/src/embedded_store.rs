@@ -113,7 +113,7 @@ fn error(error: store::Error) -> StoreError {
         }
         Error::FutureRevision { revision: asked } => StoreError::FutureRevision(revision(asked)),
         Error::Fenced => StoreError::Fenced,
-        Error::RequestTooLarge => StoreError::TooLarge(0),
+        Error::RequestTooLarge => StoreError::TooLarge,
         Error::NoSpace => StoreError::NoSpace,
         Error::OutcomeUnknown(why) => StoreError::Unknown(why),
         error @ (Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost) => StoreError::Unknown(error.to_string()),

@@ -152,7 +152,7 @@ pub(crate) async fn put(
     let again = (value.len() >= SMALL_BYTES && !is_applied())
         .then(|| (value.clone(), ExtraOps { locks: Vec::new(), ..extra_ops.clone() }));
     match (put_whole(core, cx, resource, key, current, value, extra_ops).await, again) {
-        (Err(WriteError::Store(StoreError::TooLarge(_))), Some((value, extra_ops))) => {
+        (Err(WriteError::Store(StoreError::TooLarge)), Some((value, extra_ops))) => {
             let mut object = decode(&value)?;
             object.remove_field(&["metadata", "managedFields"]);
             Box::pin(put_whole(core, cx, resource, key, current, encode(&object)?, extra_ops)).await

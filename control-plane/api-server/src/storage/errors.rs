@@ -12,12 +12,10 @@ pub fn from_store(error: StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => Status::list_expired(),
         StoreError::FutureRevision(revision) => Status::too_large_resource_version(revision, 0, 1),
-        StoreError::TooLarge(bytes) => Status::new(
+        StoreError::TooLarge => Status::new(
             413,
             Reason::RequestEntityTooLarge,
-            format!(
-                "Request entity too large: the datastore does not accept a write of {bytes} bytes; split the object"
-            ),
+            "Request entity too large: the datastore does not accept a write of this size; split the object",
         ),
         StoreError::Unavailable(_) | StoreError::NoSpace | StoreError::Closed => {
             Status::service_unavailable(error.to_string())

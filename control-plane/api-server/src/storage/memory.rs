@@ -219,7 +219,7 @@ impl Store for MemoryStore {
         });
         let bytes: usize = sizes.sum();
         if bytes > self.max_request_bytes {
-            return Err(StoreError::TooLarge(bytes));
+            return Err(StoreError::TooLarge);
         }
         let mut inner = self.inner.lock();
         let succeeded = txn.compares.iter().all(|c| inner.holds(c));

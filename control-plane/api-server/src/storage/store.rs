@@ -143,8 +143,8 @@ pub enum StoreError {
     /// The write's leadership fence no longer holds, because another process is the leader.
     #[error("the writer is no longer the leader")]
     Fenced,
-    #[error("request is too large ({0} bytes)")]
-    TooLarge(usize),
+    #[error("the write is too large")]
+    TooLarge,
     /// The request was rejected before anything was written, and can be retried.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),

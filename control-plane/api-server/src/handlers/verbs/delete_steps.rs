@@ -252,7 +252,7 @@ pub(super) async fn carry_out(
                 finish(core, cx, resource, &written(current, json)?, object, false).await
             }
             // The removal needs no space, and is the way to free some.
-            Err(WriteError::Store(StoreError::NoSpace | StoreError::TooLarge(_))) => {
+            Err(WriteError::Store(StoreError::NoSpace | StoreError::TooLarge)) => {
                 finish(core, cx, resource, current, object, dry_run).await
             }
             outcome => Ok(outcome?),
