@@ -106,10 +106,18 @@ impl Checker {
                 let may_go = self.policy.scales_away(claim) || self.abandoned.contains(claim.uid());
                 assert!(may_go, "the claim {} is deleted against the policy", claim.name());
             }
+            (REPLICA_SETS, Some(old), Some(new)) if grows_while_it_shrinks(old, new) => self.limits = None,
             _ => {}
         }
         if let Some(limits) = &self.limits {
             limits.check(state);
         }
     }
+}
+
+/// Returns whether a ReplicaSet is scaled up while its status still counts pods that it was told to delete. A Deployment takes those for
+/// available, as upstream's does: it sees only that status.
+fn grows_while_it_shrinks(old: &Value, new: &Value) -> bool {
+    let asked = old.number(&["spec", "replicas"]);
+    new.number(&["spec", "replicas"]) > asked && old.number(&["status", "availableReplicas"]) > asked
 }
