@@ -90,7 +90,7 @@ async fn enroll(
     let used = data_dir::open(&args.data_dir, "agent")?;
     let node_ip = match &args.node_ip {
         Some(addresses) => addresses.primary(),
-        None => machine::wait_for_address(&args.address_search(), &args.data_dir, health).await,
+        None => machine::wait_for_address(&args.address_search(), &args.data_dir.join("agent"), health).await,
     };
     // A leftover token must not make a new Node of a machine whose host name has changed by accident.
     let joined_as = node::enrolled_name(&args.data_dir.join("agent"));

@@ -18,7 +18,7 @@ use crate::detect::{Assigned, Search, addresses, is_beside, second};
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
 const CONFIRMING_POLLS: u32 = 3;
-/// The file in the data directory that names the interface on which the machine's address was last detected.
+/// The file in the `folder` of the role, such as `DATA_DIR/agent`, that names the interface on which the machine's address was last detected.
 const INTERFACE_FILE: &str = "network-interface";
 const LOST_FIX: &str =
     "check the link and DHCP (`ip address`, `ip route`); to move to another interface, restart Xebec";
@@ -33,8 +33,8 @@ fn check(health: &Health) -> Check {
 
 /// Waits until an address by which other machines can reach this one is detected, and returns it. `search` gives the IP family and,
 /// optionally, the interface to use. In the meantime the health check `address` fails.
-pub async fn wait_for_address(search: &Search, data_dir: &Path, health: &Health) -> IpAddr {
-    let (check, file) = (check(health), data_dir.join(INTERFACE_FILE));
+pub async fn wait_for_address(search: &Search, folder: &Path, health: &Health) -> IpAddr {
+    let (check, file) = (check(health), folder.join(INTERFACE_FILE));
     let recorded = std::fs::read_to_string(&file).ok();
     loop {
         let former = recorded.as_deref().filter(|name| if_nametoindex(*name).is_ok());

@@ -13,7 +13,7 @@ use crate::cli::ServerArgs;
 pub(super) async fn wait(args: &ServerArgs, addresses: &MasterAddresses, health: &Health) -> IpAddr {
     machine::wait_until_assigned(args.bind_address, "--bind-address", health).await;
     let Some((flag, address)) = addresses.own else {
-        return machine::wait_for_address(&args.address_search(), &args.data_dir, health).await;
+        return machine::wait_for_address(&args.address_search(), &args.data_dir.join("server"), health).await;
     };
     // Only the store listens on it. Without that it may be a NAT gateway's.
     if args.store_peer_port != 0 || args.store_client_port != 0 {
