@@ -292,8 +292,8 @@ impl Accepted {
     /// the batch was already accepted in this term, or if a batch from the same sender was accepted in a later term.
     fn note(&self, term: u64, origin: Origin) -> bool {
         let mut accepted = self.0.lock();
-        // Earlier runs of a member send nothing more.
-        accepted.retain(|(member, boot), _| *member != origin.member || *boot == origin.boot);
+        // Raft refuses the batches of earlier terms. Two runs of a member can send at once, until one finds that it is a copy.
+        accepted.retain(|_, known| known.term >= term);
         let known = accepted.entry((origin.member, origin.boot)).or_default();
         if known.term < term {
             *known = Sequences { term, ..Default::default() };
@@ -345,5 +345,6 @@ mod tests {
         assert!(accepted.note(6, origin(1, 1)), "what term 5 left is decided");
         assert!(!accepted.note(5, origin(1, 9)), "term 5 is over");
         assert!(accepted.note(6, origin(2, 1)), "another run of the member");
+        assert!(!accepted.note(6, origin(1, 1)), "the first run may still send");
     }
 }
