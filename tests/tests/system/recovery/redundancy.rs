@@ -37,7 +37,10 @@ fn master_that_is_retired_as_in_k3s_is_named_by_the_deletion_the_status_and_a_jo
     contains(&delete_node("master-3")?, "run `xebec member remove master-3`")?;
     third.kill()?;
     eventually("the status names the voter", WAIT_TIMEOUT, || {
-        contains(&problems(&first)?, "has no Node, but still votes")
+        let status = problems(&first)?;
+        // The command sees the closed port at once. A join gets the masters' view, which changes with their next probe.
+        contains(&status, "2 of 3 voters are healthy")?;
+        contains(&status, "has no Node, but still votes")
     })?;
     let join = [
         format!("--join=https://{}:6443", first.host.address),

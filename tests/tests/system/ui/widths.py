@@ -31,9 +31,10 @@ def create() -> None:
 def is_readable(page: Page, name: str) -> None:
     shows(page, name)
     fits(page)
-    widths = page.locator("td:first-child, .items li > div").evaluate_all("all => all.map(one => one.offsetWidth)")
-    names = page.locator("td:first-child .name, .items .name").all_inner_texts()
-    assert all(width >= MIN_NAME_PX for width, name in zip(widths, names, strict=True) if len(name) > 60), (page.url, widths)
+    # One call, because the page may draw further rows between two.
+    measure = "all => all.map(one => [one.innerText, one.closest('td, li > div').offsetWidth])"
+    widths = page.locator("td:first-child .name, .items .name").evaluate_all(measure)
+    assert all(width >= MIN_NAME_PX for name, width in widths if len(name) > 60), (page.url, widths)
     clipped = "all => all.filter(one => one.scrollHeight > one.clientHeight).map(one => one.innerText)"
     assert not page.locator(".why").evaluate_all(clipped), page.url
 
