@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api_machinery::{ObjectExt, Status, deployer_of, group_version};
+use api_machinery::{ObjectExt, Status, deployer_of, group_version, is_ephemeral_claim};
 use serde_json::Value;
 
 use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
@@ -93,7 +93,7 @@ impl<'a> Pruner<'a> {
         let mut visited = BTreeSet::new();
         while let Some(((uid, id), claim)) = open.pop() {
             if let Some(claim) = claim.filter(|_| id.group.is_empty() && id.kind == "Pod")
-                && self.api.find(&id).await?.is_some_and(|(_, pod)| is_ephemeral(&claim, &pod))
+                && self.api.find(&id).await?.is_some_and(|(_, pod)| is_ephemeral_claim(&pod, &claim))
             {
                 continue;
             }
@@ -133,12 +133,6 @@ fn has_custom_finalizer(id: &ObjectId, object: &Value) -> bool {
 /// because the StatefulSet controller may add the ownerReferences to the claims at any moment.
 fn deletes_its_claims(object: &Value) -> bool {
     object.text(&["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"]) == "Delete"
-}
-
-/// Returns whether the claim is that of one of the pod's ephemeral volumes, which ends with every replacement of that pod.
-fn is_ephemeral(claim: &str, pod: &Value) -> bool {
-    let mut volumes = pod.list(&["spec", "volumes"]).iter().filter(|volume| volume.get("ephemeral").is_some());
-    volumes.any(|volume| claim == format!("{}-{}", pod.name(), volume.text(&["name"])))
 }
 
 /// Returns the UID and the `ObjectId` of each owner in the object's `ownerReferences`.

@@ -70,7 +70,9 @@ pub use nesting::MAX_VALUES;
 pub use openapi::{CustomKind, custom_definition_name, field_description, write_custom_openapi_v3};
 pub use openapi::{OpenApiParts, openapi_v2, openapi_v2_protobuf, openapi_v3_hash, openapi_v3_index, write_openapi_v3};
 pub use patch::{JsonPatch, MAX_JSON_PATCH_OPERATIONS, PatchError, apply_merge_patch};
-pub use pod_references::{MIRROR_ANNOTATION, is_mirror, pod_names, pod_references, volume_names_secret};
+pub use pod_references::{
+    MIRROR_ANNOTATION, is_ephemeral_claim, is_mirror, pod_names, pod_references, volume_names_secret,
+};
 pub use protobuf::{
     PROTOBUF_LIST_TAIL, PROTOBUF_MAGIC, PROTOBUF_MEDIA_TYPE, ProtobufError, ProtobufObject, decode_protobuf,
     is_protobuf, protobuf_event, protobuf_item_head_length, protobuf_list_head, protobuf_metadata,

@@ -49,7 +49,7 @@ pub fn pod_names(pod: &Value, referent: Referent, name: &str) -> bool {
 }
 
 /// Returns whether the claim `name` belongs to one of the pod's ephemeral volumes, whose claims are named `POD-VOLUME`.
-fn is_ephemeral_claim(pod: &Value, name: &str) -> bool {
+pub fn is_ephemeral_claim(pod: &Value, name: &str) -> bool {
     let volume = name.strip_prefix(pod.name());
     let volume = volume.and_then(|rest| rest.strip_prefix('-'));
     volume.is_some_and(|volume| {

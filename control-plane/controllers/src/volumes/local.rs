@@ -249,7 +249,10 @@ impl Local {
             None => choice::node(self.nodes.list(), class, wanted.bytes)?,
         };
         let made = agent::create(&self.context.client, &node, &wanted).await?;
-        Ok(choice::volume(claim, class, &node, &wanted.handle, &made))
+        let mut volume = choice::volume(claim, class, &node, &wanted.handle, &made);
+        let pods = self.pods.by_index(storage::BY_CLAIM, &ObjectKey::of(claim).to_string());
+        choice::mark_ephemeral(&mut volume, claim, &pods);
+        Ok(volume)
     }
 
     async fn give_back(&self, claim: &PersistentVolumeClaim) -> Outcome {

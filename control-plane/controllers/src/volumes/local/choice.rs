@@ -8,7 +8,7 @@ use api_client::storage::{self, local::KEEP_DELETED};
 use component_helpers::parse_duration_with_days;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
-    PersistentVolumeClaim, PersistentVolumeSpec, TopologySelectorTerm, VolumeNodeAffinity,
+    PersistentVolumeClaim, PersistentVolumeSpec, Pod, TopologySelectorTerm, VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -121,17 +121,19 @@ pub(super) fn volume(
         let annotations = volume.metadata.annotations.get_or_insert_default();
         annotations.insert(CLASS_KEEP_DELETED.into(), duration.into());
     }
-    if is_ephemeral(claim) {
-        // Nothing could bring it back, and it would keep the claim of a StatefulSet's next pod from its room.
-        volume.metadata.annotations.get_or_insert_default().insert(KEEP_DELETED.into(), "0".into());
-    }
     volume
 }
 
-/// Returns whether the claim is that of a pod's ephemeral volume. A pod can also own its StatefulSet's claim, whose name ends with its own.
-fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
-    let mut pods = claim.metadata.owner_references.iter().flatten().filter(|owner| owner.kind == "Pod");
-    pods.any(|pod| claim.name().starts_with(&format!("{}-", pod.name)) && !claim.name().ends_with(&pod.name))
+/// Marks the volume as not to be kept after its deletion, if its claim is that of an ephemeral volume of one of the `pods`. Nothing could
+/// bring it back, and it would keep the claim of a StatefulSet's next pod from its room.
+pub(super) fn mark_ephemeral(volume: &mut PersistentVolume, claim: &PersistentVolumeClaim, pods: &[Arc<Pod>]) {
+    let is_its_own = |pod: &Arc<Pod>| {
+        storage::is_made_for(claim, pod)
+            && storage::claim_names(pod).any(|(name, is_ephemeral)| is_ephemeral && name == claim.name())
+    };
+    if pods.iter().any(is_its_own) {
+        volume.metadata.annotations.get_or_insert_default().insert(KEEP_DELETED.into(), "0".into());
+    }
 }
 
 /// Builds the part of a PersistentVolume's spec that says where the volume is.
@@ -203,13 +205,21 @@ mod tests {
     }
 
     #[test]
-    fn ephemeral_volume_is_not_kept_but_that_of_a_stateful_set_is() {
-        for (name, expected) in [("db-0-scratch", 0), ("data-db-0", 86_400), ("db-0-db-0", 86_400)] {
-            let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "u"});
+    fn ephemeral_volume_is_not_kept_but_another_that_the_pod_owns_is() {
+        let pod = json!({"metadata": {"name": "db-0", "uid": "u"}, "spec": {"containers": [], "volumes": [
+            {"name": "scratch", "ephemeral": {}},
+            {"name": "data", "persistentVolumeClaim": {"claimName": "db-0-data"}},
+        ]}});
+        let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
+        for (name, uid, expected) in
+            [("db-0-scratch", "u", 0), ("db-0-data", "u", 86_400), ("db-0-scratch", "v", 86_400)]
+        {
+            let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": uid, "controller": true});
             let claim =
                 serde_json::from_value(json!({"metadata": {"name": name, "ownerReferences": [owner]}})).unwrap();
-            let (class, node, made) = Default::default();
-            assert_eq!(keep_seconds(&volume(&claim, &class, &node, "v", &made), Some(&class)), Ok(expected), "{name}");
+            let mut volume = PersistentVolume::default();
+            mark_ephemeral(&mut volume, &claim, &pods);
+            assert_eq!(keep_seconds(&volume, None), Ok(expected), "{name} of {uid}");
         }
     }
 
