@@ -59,7 +59,7 @@ struct Record {
     kept: Vec<String>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Attempt {
     /// The digest of its inputs.
     digest: String,
@@ -71,8 +71,13 @@ struct Attempt {
 }
 
 impl Attempt {
-    fn new(digest: &str, revision: u64, chart: &Value, config: &Value) -> Option<Self> {
-        Some(Self { digest: digest.to_owned(), revision, generations: [chart, config].map(Value::generation) })
+    fn new(digest: &str, revision: u64, chart: &Value, config: &Value) -> Self {
+        Self { digest: digest.to_owned(), revision, generations: [chart, config].map(Value::generation) }
+    }
+
+    /// Returns whether the inputs are still those of this attempt, and neither object has been edited since.
+    fn is_current(&self, digest: &str, chart: &Value, config: &Value) -> bool {
+        *self == Self::new(digest, self.revision, chart, config)
     }
 }
 
@@ -254,11 +259,10 @@ impl<'a> Charts<'a> {
         record.verified &= was_guarded;
         // An attempt of version 0.6 counts as one with the present inputs.
         if has_begun && record.attempt.is_none() {
-            record.attempt = Attempt::new(&digest, release.last_number(&self.api).await?, chart, config);
+            record.attempt = Some(Attempt::new(&digest, release.last_number(&self.api).await?, chart, config));
             self.save(chart, &record).await?;
         }
-        let generations = [&*chart, config].map(Value::generation);
-        let attempt = record.attempt.as_ref().filter(|own| own.digest == digest && own.generations == generations);
+        let attempt = record.attempt.as_ref().filter(|own| own.is_current(&digest, chart, config));
         let is_overtaken = attempt.is_some_and(|own| current.as_ref().and_then(Revision::number) > Some(own.revision));
         if is_from_k3s && status == Some("deployed") {
             let message = "adopted the release that k3s installed, without an upgrade";
@@ -309,7 +313,7 @@ impl<'a> Charts<'a> {
         };
         let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
         inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
-        (record.digest, record.attempt) = (String::new(), Attempt::new(&digest, last + 1, chart, config));
+        (record.digest, record.attempt) = (String::new(), Some(Attempt::new(&digest, last + 1, chart, config)));
         self.save(chart, record).await?;
         if !has_begun {
             self.set_status(chart, "Progressing", "", Some("")).await?;
@@ -321,7 +325,8 @@ impl<'a> Charts<'a> {
         };
         if let Err(error) = deployed {
             // Helm may have failed before it wrote a revision, and the next one is then the owner's.
-            record.attempt = Attempt::new(&digest, release.last_number(&self.api).await?.min(last + 1), chart, config);
+            let written = release.last_number(&self.api).await?.min(last + 1);
+            record.attempt = Some(Attempt::new(&digest, written, chart, config));
             self.save(chart, record).await?;
             return Err(error);
         }
