@@ -31,6 +31,7 @@ pub fn join(rows: &Rows, now: Timestamp) -> Rows {
         "Ingress" => Some(endpoints.ingress(row.clone()).listed()),
         "Namespace" => Some(row.clone().listed()),
         "Pod" => causes.pod(row),
+        "CronJob" => causes.cron_job(row),
         "PersistentVolumeClaim" => causes.claim(row),
         _ => None,
     };

@@ -56,14 +56,15 @@ pub fn job(row: Row, job: &Value) -> Row {
 pub fn cron_job(row: Row, cron_job: &Value) -> Row {
     let (spec, status) = (&cron_job["spec"], &cron_job["status"]);
     // This holds also if the Job that failed has been deleted. Such timestamps are ordered as text.
-    let has_failed = status.list(&["active"]).is_empty()
-        && status.text(&["lastScheduleTime"]) > status.text(&["lastSuccessfulTime"]);
+    let is_idle = status.list(&["active"]).is_empty();
+    let has_failed = is_idle && status.text(&["lastScheduleTime"]) > status.text(&["lastSuccessfulTime"]);
     let row = match (spec.flag(&["suspend"]), has_failed) {
         (true, _) => row.status(Level::Idle, "Suspended"),
         (_, true) => row.status(Level::Error, "Failing").why("its last run did not succeed"),
         _ => row.status(Level::Ok, "Scheduled"),
     };
     row.with("succeeded", status.text(&["lastSuccessfulTime"]))
+        .with("idle", is_idle)
         .with("schedule", spec.text(&["schedule"]))
         .with("images", images(&spec["jobTemplate"]))
 }

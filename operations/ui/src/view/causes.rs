@@ -90,6 +90,15 @@ impl<'a> Causes<'a> {
         Some(if is_awaited { claim } else { claim.listed() })
     }
 
+    /// Returns a CronJob that runs nothing, if its controller has warned since its last success. A Job that was rejected or missed leaves
+    /// no other trace.
+    pub fn cron_job(&self, cron_job: &Row) -> Option<Row> {
+        let warning = self.events.get(cron_job.text("uid")).filter(|event| event.needs_attention())?;
+        let is_waiting = cron_job.level == Level::Ok && cron_job.fields["idle"] == true;
+        (is_waiting && warning.text("seen") > cron_job.text("succeeded"))
+            .then(|| cron_job.clone().status(Level::Warning, "Degraded").why(&warning.why))
+    }
+
     pub fn event(&self, row: &Row, at_least: Level) -> Option<String> {
         let event = self.events.get(row.text("uid"))?;
         (event.level >= at_least).then(|| event.why.clone())

@@ -163,6 +163,19 @@ fn every_kind_of_workload_is_listed_once_with_the_cause_of_its_pod() {
 }
 
 #[test]
+fn cron_job_whose_jobs_are_rejected_needs_attention_until_one_runs() {
+    let event = json!({"kind": "Event", "metadata": {"name": "e"}, "type": "Warning", "message": "exceeded quota",
+        "involvedObject": {"uid": "c"}, "lastTimestamp": "2026-01-01T00:05:00Z"});
+    let check = |spec, status| problems([&object("CronJob", "c", "", spec, status), &event]);
+    for status in [json!({}), json!({"lastSuccessfulTime": "2026-01-01T00:04:00Z"})] {
+        assert_eq!(check(json!({}), status), ["CronJob c, Degraded: exceeded quota"]);
+    }
+    assert!(check(json!({}), json!({"active": [{}]})).is_empty());
+    assert!(check(json!({}), json!({"lastSuccessfulTime": NOW})).is_empty());
+    assert!(check(json!({"suspend": true}), json!({})).is_empty());
+}
+
+#[test]
 fn only_what_is_wrong_now_makes_a_workload_need_attention() {
     let none = || json!({});
     let failed = |owner| object("Pod", "old", owner, none(), json!({"phase": "Failed", "message": "evicted"}));
