@@ -7,7 +7,7 @@ use aho_corasick::AhoCorasick;
 use regex::Regex;
 
 /// The regular expressions that match text to redact. The capture groups `keep` and `cause` are kept, and the rest of a match is removed.
-const PATTERNS: [&str; 12] = [
+const PATTERNS: [&str; 13] = [
     // Commands and variables, as runc, crun, containerd and the hooks of version 0.3 quote them. `$(VAR)` is expanded there.
     r#"(?<keep>\bexec: )\\*".*?(?<cause>: (executable file not found in \$PATH|no such file or directory|permission denied)|(?m:$))"#,
     r#"(?<keep>executable file |command timed out: |\bcommand |invalid environment variable:? )[\\"'`\[].*"#,
@@ -22,7 +22,9 @@ const PATTERNS: [&str; 12] = [
     r"(?<keep>://)[^/\s]+@",
     r"(?i)(?<keep>\b(bearer|basic) +)[\w.~+/=-]{8,}",
     r"(?i)(?<keep>[?&](x-amz-)?sig(nature)?=)[^&\s]+",
-    r#"(?i)(?<keep>NAME(\\?["'] *[:=]| *=) *)VALUE"#,
+    r#"(?i)(?<keep>NAME(\\?["']( *=|:)| *=) *)VALUE"#,
+    // A space before the colon and a bare word are the kubelet's `volume "db-secret" : configmap "db" not found`.
+    r#"(?i)(?<keep>NAME\\?["'] +: *)([\\"'0-9].*)"#,
     r"(?i)(?<keep>--[\w-]*NAME +)VALUE",
 ];
 /// The further patterns for text that is shared with third parties. They would erase the cause from many a message.
@@ -108,6 +110,7 @@ mod tests {
             "--etcd-s3-secret-key hunter2",
             r#"{"password": "a \" hunter2"}"#,
             r#"body="{\"apiKey\":\"a hunter2\"}""#,
+            "{\"password\" : \"a hunter2\"}\n",
             "known-hunter2",
             r#"token=a \"hunter2"#,
             r#"exec: \"/db -p hunter2\": stat /db -p hunter2: no such file or directory"#,
@@ -130,6 +133,7 @@ mod tests {
         assert_eq!(redact_for_display(quoted), "exec: [redacted] no such file or directory");
         assert_eq!(redact_for_display(r#"token=a {"secret": "b"}"#), r#"token=[redacted] {"secret": [redacted]}"#);
         for cause in [
+            r#"MountVolume.SetUp failed for volume "db-credentials" : secret "db" not found"#,
             "failed to fetch oauth token: unexpected status 401",
             r#"admission webhook "a" denied the request: images need a digest"#,
             r#"spec.selector: Invalid value: {"app":"a"}: field is immutable"#,
