@@ -92,6 +92,12 @@ pub trait ObjectInterfaces: Send + Sync + 'static {
     /// Converts an object between two equivalent resources.
     async fn convert(&self, object: Value, from: &ResourceMapping, to: &ResourceMapping) -> Result<Value, Status>;
 
+    /// Converts an object of the cache, which may be in a version that is no longer served.
+    async fn convert_stored(&self, object: Value, to: &ResourceMapping) -> Result<Value, Status>;
+
+    /// Returns a value that changes with the resource's CRD, or `None` if it has none.
+    fn definition(&self, mapping: &ResourceMapping) -> Option<Text>;
+
     /// Normalizes an object that a webhook or policy returned as if it were decoded from a client: it checks the object against its type,
     /// drops unknown fields and sets all defaults. Returns the dropped fields.
     ///

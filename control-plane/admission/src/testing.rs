@@ -37,6 +37,14 @@ impl ObjectInterfaces for NoResources {
         Err(Status::no_such_path())
     }
 
+    async fn convert_stored(&self, _: Value, _: &ResourceMapping) -> Result<Value, Status> {
+        Err(Status::no_such_path())
+    }
+
+    fn definition(&self, _: &ResourceMapping) -> Option<api_machinery::Text> {
+        None
+    }
+
     fn complete(&self, _: &ResourceMapping, _: &mut Value) -> Result<Vec<StrictError>, Status> {
         Err(Status::no_such_path())
     }

@@ -14,6 +14,7 @@ use crate::endpoints::Context;
 use crate::handlers::Core;
 use crate::handlers::extension::Write;
 use crate::registry::Resource;
+use crate::registry::conversion::Conversion;
 use crate::storage::cache::{CachedObject, with_resource_version};
 use crate::storage::codec::{decode, encode};
 use crate::storage::errors::from_store;
@@ -100,6 +101,21 @@ pub(crate) async fn is_stored(
     }
 }
 
+/// Returns the JSON of a custom resource in the storage version, if it is stored in an earlier one in which this write could not be undone.
+/// A deleted object keeps its version, with the fields that only that has, while it is served.
+fn undoable_form(resource: &Resource, object: &CachedObject, is_deleted: bool) -> Option<Vec<u8>> {
+    let Some(conversion @ Conversion::Custom { stored, .. }) = &resource.conversion else {
+        return None;
+    };
+    let own = object.field("apiVersion").filter(|own| **own != *stored.api_version)?;
+    if is_deleted && resource.versions.as_ref()?.find(&own).is_some_and(|version| version.served) {
+        return None;
+    }
+    let mut value = object.parse();
+    conversion.to_stored(&mut value);
+    Some(value.to_string().into_bytes())
+}
+
 /// Returns the store operations that the API server's extensions add to the transaction of a write. `current` is the object before the
 /// write, and `after` is its JSON after the write.
 async fn recorded(
@@ -110,13 +126,14 @@ async fn recorded(
     after: Option<&[u8]>,
 ) -> Result<Vec<Op>, Status> {
     let cached = current.map(CachedObject::json);
+    let converted = current.and_then(|current| undoable_form(resource, current, after.is_none()));
     let write = Write {
         user: &cx.user,
         origin: &cx.origin,
         info: &cx.info,
         headers: &cx.headers,
         kind: &resource.kind,
-        before: cached.as_ref().map(|json| &json[..]),
+        before: converted.as_deref().or(cached.as_ref().map(|json| &json[..])),
         after,
     };
     let extensions = || core.extensions.iter();

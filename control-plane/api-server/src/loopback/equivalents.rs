@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use admission::{GroupVersionKind, ObjectInterfaces, ResourceMapping};
-use api_machinery::{Kind, ObjectExt, ObjectMutExt, Status, StrictError};
+use api_machinery::{Kind, ObjectExt, ObjectMutExt, Status, StrictError, Text};
 use dyn_async::dyn_async;
 use serde_json::Value;
 
@@ -45,14 +45,18 @@ impl ObjectInterfaces for Loopback {
         if from.kind == to.kind {
             return Ok(object);
         }
-        let core = self.core()?;
-        let (from, to) = (resource(core, from)?, resource(core, to)?);
+        let from = resource(self.core()?, from)?;
         if let Some(view) = &from.view {
             object = view.to_stored(&object).await?;
         }
         if let Some(conversion) = &from.conversion {
             conversion.to_stored(&mut object);
         }
+        self.convert_stored(object, to).await
+    }
+
+    async fn convert_stored(&self, mut object: Value, to: &ResourceMapping) -> Result<Value, Status> {
+        let to = resource(self.core()?, to)?;
         if let Some(conversion) = &to.conversion {
             conversion.to_served(&mut object);
         }
@@ -60,6 +64,10 @@ impl ObjectInterfaces for Loopback {
             Some(view) => view.to_version(object).await,
             None => Ok(object),
         }
+    }
+
+    fn definition(&self, form: &ResourceMapping) -> Option<Text> {
+        resource(self.core().ok()?, form).ok()?.kind.definition.clone()
     }
 
     fn complete(&self, form: &ResourceMapping, object: &mut Value) -> Result<Vec<StrictError>, Status> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use api_client::Verb;
 use fake_servers::HookServer;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
@@ -11,7 +12,7 @@ use super::custom::{CRDS, define, define_in};
 use super::policies::enforce;
 use super::refused;
 use super::server::{Server, start};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, JSON, MERGE};
 
 const NEW: &str = "/apis/example.com/v2/namespaces/default/crates";
 const OLD: &str = "/apis/example.com/v1/namespaces/default/crates";
@@ -130,6 +131,35 @@ async fn policy_binding_ends_at_the_first_parameter_that_cannot_be_converted() {
     enforce(&cluster, "validating", "sizes", spec, binding).await;
     cluster.post("/api/v1/namespaces/default/configmaps", &json!({"metadata": {"name": "m"}})).await;
     assert_eq!(webhook.take().len(), 1);
+}
+
+#[tokio::test]
+async fn policy_reads_a_parameter_that_is_stored_in_a_version_that_is_no_longer_served() {
+    for has_webhook in [true, false] {
+        let (cluster, webhook) = (Cluster::start().await, converter(Arc::default()).await);
+        let mut crd = crates(&webhook);
+        if !has_webhook {
+            crd["spec"]["conversion"] = Value::Null;
+        }
+        define_in(&cluster, &crd, NEW).await;
+        let object =
+            json!({"apiVersion": NAMES[1].0, "kind": "Crate", "metadata": {"name": "a"}, "spec": {"amount": 1}});
+        cluster.post(NEW, &object).await;
+        let versions = &mut crd["spec"]["versions"];
+        (versions[0]["storage"], versions[1]["storage"], versions[1]["served"]) =
+            (true.into(), false.into(), false.into());
+        let (path, patch) = (format!("{CRDS}/crates.example.com"), json!({"spec": {"versions": versions}}));
+        cluster.ask(Verb::Patch, &path, MERGE, &patch).await.expect("patched");
+        let spec = json!({
+            "paramKind": {"apiVersion": NAMES[0].0, "kind": "Crate"},
+            "validations": [{"expression": "false", "messageExpression": "'read as ' + params.apiVersion"}],
+        });
+        let binding = json!({"paramRef": {"name": "a", "parameterNotFoundAction": "Deny"}});
+        enforce(&cluster, "validating", "sizes", spec, binding).await;
+        let (path, map) = ("/api/v1/namespaces/default/configmaps", json!({"metadata": {"name": "m"}}));
+        let (_, message) = cluster.ask(Verb::Post, path, JSON, &map).await.expect_err("denied");
+        assert!(message.ends_with("read as example.com/v1"), "{message}");
+    }
 }
 
 #[tokio::test]

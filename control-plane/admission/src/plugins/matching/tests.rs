@@ -41,6 +41,14 @@ impl ObjectInterfaces for TwoVersions {
         Ok(object)
     }
 
+    async fn convert_stored(&self, object: Value, _: &ResourceMapping) -> Result<Value, Status> {
+        Ok(object)
+    }
+
+    fn definition(&self, _: &ResourceMapping) -> Option<api_machinery::Text> {
+        None
+    }
+
     fn complete(&self, _: &ResourceMapping, _: &mut Value) -> Result<Vec<StrictError>, Status> {
         Ok(Vec::new())
     }

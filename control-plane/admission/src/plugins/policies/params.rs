@@ -24,7 +24,7 @@ pub(super) struct Converted {
 
 #[derive(Default)]
 struct Kept {
-    /// By UID and version, the hash of the stored object and the JSON of the converted one.
+    /// By UID and version, the hash of the stored object with its CRD's state, and the JSON of the converted one.
     objects: HashMap<(String, String), (u64, Arc<str>)>,
     bytes: usize,
 }
@@ -140,16 +140,13 @@ impl Param {
         if (group, version) == (&*self.mapping.kind.group, &*self.mapping.kind.version) {
             return Ok(object);
         }
-        let mut stored = self.mapping.clone();
-        stored.version = version.to_owned().into();
-        stored.kind.version = stored.version.clone();
         let key = (object.uid().to_owned(), self.mapping.kind.version.to_string());
-        let hash = shared.converted.hasher.hash_one(object.to_string());
+        let hash = shared.converted.hasher.hash_one((object.to_string(), shared.interfaces.definition(&self.mapping)));
         let known = shared.converted.kept.lock().objects.get(&key).filter(|(of, _)| *of == hash).cloned();
         if let Some((_, json)) = known {
             return serde_json::from_str(&json).map(Arc::new).map_err(|error| error.to_string());
         }
-        let converted = shared.interfaces.convert(Value::clone(&object), &stored, &self.mapping).await;
+        let converted = shared.interfaces.convert_stored(Value::clone(&object), &self.mapping).await;
         let converted = converted.map_err(|status| status.message)?;
         shared.converted.kept.lock().insert(key, hash, converted.to_string().into());
         Ok(Arc::new(converted))

@@ -283,3 +283,35 @@ async fn undo_of_a_helm_chart_restores_a_manually_uninstalled_release_and_nothin
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test]
+async fn undo_covers_custom_resources_that_are_stored_in_a_version_that_is_no_longer_served() -> Result<()> {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let [old, new] = ["v1", "v2"].map(|version| format!("/apis/example.com/{version}/namespaces/shop/things"));
+    let cluster = Cluster::without_nodes().await;
+    let api = &create_namespace(&cluster.api(), "shop").await?;
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let only = |served| {
+        ["v1", "v2"]
+            .map(|name| json!({"name": name, "served": name == served, "storage": name == served, "schema": schema}))
+    };
+    let names = json!({"plural": "things", "kind": "Thing"});
+    let spec = json!({"group": "example.com", "scope": "Namespaced", "names": names, "versions": only("v1")});
+    api.create(CRDS, json!({"metadata": {"name": "things.example.com"}, "spec": spec})).await?;
+    api.eventually(&old, |_| true).await;
+    for name in ["deleted", "edited"] {
+        api.create(&old, json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": name}})).await?;
+    }
+    api.merge(&format!("{CRDS}/things.example.com"), json!({"spec": {"versions": only("v2")}})).await?;
+    api.eventually(&new, |_| true).await;
+
+    let since = from_now();
+    api.remove(&format!("{new}/deleted")).await?;
+    api.merge(&format!("{new}/edited"), label("by", "mistake")).await?;
+    undo(api, &since).await?;
+    let things = api.list(&new).await?;
+    assert_eq!(Vec::from_iter(things.iter().map(ObjectExt::name)), ["deleted", "edited"]);
+    assert!(things[1]["metadata"]["labels"]["by"].is_null(), "{things:?}");
+    cluster.stop().await;
+    Ok(())
+}
