@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::handlers::Core;
 use crate::handlers::write::ExtraOps;
 use crate::registry::Resource;
+use crate::storage::errors::from_feed;
 
 /// The maximum number of retries of a write that lost a race for an address, a port or remaining quota. Each lost race means that another
 /// write has succeeded.
@@ -29,27 +30,40 @@ pub(crate) const PLANS_LIMIT: usize = 500;
 /// # Errors
 ///
 /// Returns 422 if a requested address or port is not available, and 500 if none is free.
-pub(crate) fn plan(
+pub(crate) async fn plan(
     core: &Core,
     resource: &Resource,
     old: Option<&Value>,
-    new: Option<&mut Value>,
+    new: &mut Value,
 ) -> Result<ExtraOps, Status> {
+    if !resource.is("", "services") {
+        return Ok(ExtraOps::default());
+    }
+    let requested = Requested::of(resource, new);
+    if let Ok(extra_ops) = plan_by_caches(core, old, new) {
+        return Ok(extra_ops);
+    }
+    // The caches may still have a Service that the client has just deleted.
+    core.caches.catch_up().await.map_err(from_feed)?;
+    requested.restore(new);
+    plan_by_caches(core, old, new)
+}
+
+fn plan_by_caches(core: &Core, old: Option<&Value>, new: &mut Value) -> Result<ExtraOps, Status> {
+    let mut extra_ops = ExtraOps::default();
+    addresses::plan(core, old, new, &mut extra_ops)?;
+    ports::plan(core, old, new, &mut extra_ops)?;
+    Ok(extra_ops)
+}
+
+/// Returns the store operations that release the addresses and ports of a Service, to commit with its deletion.
+pub(crate) fn release(resource: &Resource, old: &Value) -> ExtraOps {
     let mut extra_ops = ExtraOps::default();
     if resource.is("", "services") {
-        match (old, new) {
-            (old, Some(new)) => {
-                addresses::plan(core, old, new, &mut extra_ops)?;
-                ports::plan(core, old, new, &mut extra_ops)?;
-            }
-            (Some(old), None) => {
-                addresses::release(old, &mut extra_ops);
-                ports::release(old, &[], &mut extra_ops);
-            }
-            (None, None) => {}
-        }
+        addresses::release(old, &mut extra_ops);
+        ports::release(old, &[], &mut extra_ops);
     }
-    Ok(extra_ops)
+    extra_ops
 }
 
 /// The Service as the client requested it, before [`plan`] filled in allocations. A retry must start from it, or it would insist on the

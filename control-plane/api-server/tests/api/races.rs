@@ -6,7 +6,7 @@ use api_client::Verb;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
-use crate::server::{Server, start};
+use crate::server::{Server, start, start_over};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 const JSON: &str = "application/json";
@@ -29,6 +29,19 @@ async fn services_that_are_created_concurrently_get_distinct_node_ports_and_clus
     };
     let services = stream::iter(0..100).map(create).buffer_unordered(10);
     assert_eq!(BTreeSet::from_iter(services.concat().await).len(), 500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_can_be_created_again_on_another_master_as_soon_as_it_is_deleted() {
+    let first = start().await;
+    let second = start_over(first.store.clone(), |_| Vec::new()).await;
+    let spec = json!({"type": "NodePort", "clusterIP": "10.43.0.77", "ports": [{"port": 80, "nodePort": 30_077}]});
+    let (path, service) = (format!("{NAMESPACE}/services"), json!({"metadata": {"name": "web"}, "spec": spec}));
+    for _ in 0..300 {
+        second.post(&path, &service).await.expect("created");
+        second.get(&format!("{path}/web")).await.expect("cached");
+        first.delete(&format!("{path}/web"), &Value::Null).await.expect("deleted");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -146,7 +146,7 @@ async fn insert(
     for attempt in 0..allocation::PLANS_LIMIT {
         let object = created(&mut stored, &mut attributes);
         let requested = allocation::Requested::of(resource, object);
-        let mut extra_ops = allocation::plan(core, resource, None, Some(object))?;
+        let mut extra_ops = allocation::plan(core, resource, None, object).await?;
         // Admission must see the addresses and ports that will be stored, and a retry may choose others.
         if attempt == 0 || requested.differs_from(object) {
             core.validate(&attributes).await?;

@@ -228,7 +228,7 @@ pub(super) async fn finish(
     if dry_run {
         return Ok(Outcome::Done(current.json().into_owned()));
     }
-    let extra_ops = allocation::plan(core, resource, Some(old), None)?;
+    let extra_ops = allocation::release(resource, old);
     write::delete(core, cx, resource, current, extra_ops).await
 }
 

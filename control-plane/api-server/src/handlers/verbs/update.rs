@@ -282,7 +282,7 @@ async fn attempt_update(
     let mut extra_ops = if is_finished {
         ExtraOps::default()
     } else {
-        allocation::plan(core, resource, Some(&old), Some(&mut object))?
+        allocation::plan(core, resource, Some(&old), &mut object).await?
     };
     let (mut object, settled) = validated(core, resource, path, attributes, object).await?;
     if is_finished {
