@@ -135,6 +135,8 @@ fn builder(service: &Service) -> h2::server::Builder {
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_concurrent_streams(service.front.options.max_concurrent_streams)
+        // After a stall, all calls may have timed out. The default would end the connection, and its watches, at 20.
+        .max_pending_accept_reset_streams(service.front.options.max_concurrent_streams as usize)
         .max_header_list_size(MAX_HEADER_BYTES)
         .max_send_buffer_size(SEND_BUFFER_BYTES);
     builder

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use etcd_api::{Front, Options};
 use futures::StreamExt;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -91,6 +92,33 @@ async fn etcd_api_errors_reach_the_client_with_their_grpc_code_and_message() {
     // The connection is none the worse.
     kv.put(put("a", "v")).await.unwrap();
     drop(kv);
+    server.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_outlives_calls_that_were_cancelled_during_a_stall() {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags][..], &stream.to_be_bytes(), payload].concat()
+    };
+    // One write, as a server finds it after a stall. The headers are `POST http://a/`.
+    let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat();
+    for stream in (1..200).step_by(2) {
+        sent.extend(frame(HEADERS, 4, stream, b"\x83\x86\x84\x01\x01a"));
+        sent.extend(frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
+    }
+    sent.extend(frame(PING, 0, 0, b"still on"));
+    let server = server().await;
+    let mut socket = TcpStream::connect(server.address).await.unwrap();
+    socket.write_all(&sent).await.unwrap();
+    let mut received = Vec::new();
+    while !received.windows(8).any(|bytes| bytes == b"still on") {
+        assert_ne!(socket.read_buf(&mut received).await.unwrap(), 0, "{}", received.escape_ascii());
+    }
+    drop(socket);
     server.end().await;
 }
 

@@ -186,6 +186,8 @@ where
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        // After a stall, all requests may have timed out. The default would end the connection, and its watches, at 20.
+        .max_pending_accept_reset_streams(STREAMS_PER_CONNECTION as usize)
         .max_header_list_size(HEADER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
