@@ -28,9 +28,18 @@ static FULL: LazyLock<watch::Sender<Vec<String>>> = LazyLock::new(watch::Sender:
 /// Returns the errors of [`TcpListener::accept`].
 pub async fn tcp(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, peer) = listener.accept().await?;
-    let keepalive = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL).with_retries(PROBES);
-    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    keep_alive(&stream)?;
     Ok((stream, peer))
+}
+
+/// Makes a connection end 150 s after an idle peer has vanished.
+///
+/// # Errors
+///
+/// Fails if the kernel rejects the socket's options.
+pub fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL).with_retries(PROBES);
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
 /// Accepts like [`tcp`], but the connection also ends once data or a probe has gone unacknowledged for `limit`. That cuts off a peer that
