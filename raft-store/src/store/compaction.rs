@@ -22,7 +22,6 @@ use crate::repair::Repairs;
 
 /// The amount of data that compactions have removed but that still takes disk space. The space is not reclaimed after every compaction,
 /// because reclaiming it would write more to the disk than an idle cluster writes between two compactions.
-#[derive(Default)]
 struct Removed {
     /// The number of changes that the latest compaction removed.
     rows: usize,
@@ -74,8 +73,9 @@ pub async fn clean(
     repairs: Arc<Repairs>,
     metrics: Metrics,
 ) {
-    // What the previous process left is not known.
-    let removed = Arc::new(Mutex::new(Removed { bytes: limits::REMOVED_BYTES_PER_FLUSH, ..Removed::default() }));
+    // What the previous process left is not known: it may have removed every large value.
+    let blob_bytes = view.load().snapshot.engine().blob_bytes();
+    let removed = Arc::new(Mutex::new(Removed { rows: 0, bytes: limits::REMOVED_BYTES_PER_FLUSH, blob_bytes }));
     loop {
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);

@@ -59,7 +59,6 @@ async fn sole_member_starts_on_a_full_disk_and_accepts_only_writes_allowed_to_us
     }
 }
 
-/// The ballast is gone here, as if another program took at once whatever the member releases.
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_that_large_values_have_filled_recovers_when_most_of_them_are_removed() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();
@@ -83,6 +82,32 @@ async fn disk_that_large_values_have_filled_recovers_when_most_of_them_are_remov
     store.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_that_were_removed_before_a_restart_free_their_space_after_it() {
+    let disk = SmallDisk::mount(DISK_BYTES).unwrap();
+    let config = Config::new(disk.path().join("data"));
+    let mut store = open(&config).await;
+    for number in 0..160 {
+        put_large(&store, number).await.unwrap();
+    }
+    store.defragment().await.unwrap();
+    let before = store.status().db_size;
+    // Each process removes too little to merge the tables for it.
+    for part in 0..3 {
+        let mut revision = 0;
+        for number in (part..160).step_by(4) {
+            revision = put(&store, &format!("large/{number}"), "small").await;
+        }
+        store.compact(revision, true).await.unwrap();
+        store.shutdown().await;
+        drop(store);
+        store = open(&config).await;
+    }
+    until(|| store.status().db_size < before / 2).await;
+    store.shutdown().await;
+}
+
+/// The ballast is gone here, as if another program took at once whatever the member releases.
 #[tokio::test(flavor = "multi_thread")]
 async fn start_on_a_full_disk_writes_only_into_space_that_the_member_owns() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();
