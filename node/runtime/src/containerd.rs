@@ -181,7 +181,7 @@ impl Containerd {
             registries_check: health.check("registries", "correct the file; it is read again within 10 s"),
             update_check: health.check(
                 "containerd-update",
-                "install containerd's package again, or free some space; the former containerd keeps running",
+                "correct the setting, install containerd's package again, or free some space; the former containerd keeps running",
             ),
         })
     }

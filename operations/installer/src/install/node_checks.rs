@@ -8,6 +8,8 @@ use node::{NETWORK_CHECKS, RUNTIME_CHECKS};
 const API: &str = "api-server";
 /// A master's check that fails while its agent does not run.
 const AGENT: &str = "node-agent";
+/// The check that fails while containerd runs with former settings. The node is Ready then, but may not be after its next reboot.
+const RUNTIME_UPDATE: &str = "containerd-update";
 /// The checks that need a master, besides the runtime.
 const REGISTRATION: [&str; 2] = ["startup", "node"];
 
@@ -35,8 +37,12 @@ impl Goal {
 
     /// Returns the problems that keep the node from this goal.
     pub fn missed_by(self, report: &Report) -> Vec<&Problem> {
-        let stages =
-            [(Self::Runtime, RUNTIME_CHECKS), (Self::Registered, &REGISTRATION), (Self::Ready, NETWORK_CHECKS)];
+        let stages = [
+            (Self::Runtime, RUNTIME_CHECKS),
+            (Self::Runtime, &[RUNTIME_UPDATE]),
+            (Self::Registered, &REGISTRATION),
+            (Self::Ready, NETWORK_CHECKS),
+        ];
         let counts = |check: &str| stages.iter().any(|(stage, checks)| *stage <= self && checks.contains(&check));
         let of_master = report.master.iter().flatten().filter(|problem| problem.check == AGENT);
         of_master.chain(report.node.iter().flatten().filter(|problem| counts(&problem.check))).collect()
@@ -54,6 +60,7 @@ mod tests {
             ("runtime startup dns peer-routes image-archives", false, true, "node-agent runtime startup dns"),
             ("runtime startup dns", true, true, "node-agent runtime startup"),
             ("api-server runtime startup dns", false, true, "node-agent runtime"),
+            ("api-server containerd-update", false, true, "node-agent containerd-update"),
             ("api-server startup", false, false, "node-agent startup"),
         ] {
             let report =
