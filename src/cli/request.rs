@@ -87,10 +87,10 @@ impl Request<'_> {
     fn record(&self, change: Change, now: &Settings, typed: &Settings) -> Option<String> {
         let Change { mut sources, path, given, dropped } = change;
         sources.record(path.as_deref(), &given, typed, sources::exists);
-        if let Some(path) = path {
+        if let Some(path) = self.layers.named.first().map(|file| file.display()) {
             let mut staying = Vec::from_iter(dropped.kept.keys().filter(|name| now.contains_key(*name)).cloned());
             staying.retain(|name| !typed.contains_key(name));
-            staying.extend(sources.unclaimed_arguments(now));
+            staying.extend(sources.unclaimed_arguments(now, &given));
             if !staying.is_empty() {
                 let (names, file) = (staying.join(", "), self.service.config_file());
                 eprintln!(

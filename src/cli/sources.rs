@@ -46,9 +46,11 @@ impl Sources {
         Dropped { kept: without(&dropped, &removed), removed }
     }
 
-    /// Returns the arguments of Kubernetes' components among the `installed` settings whose source is not known.
-    pub fn unclaimed_arguments(&self, installed: &Settings) -> Vec<String> {
-        let unclaimed = self.0.values().fold(installed.clone(), |rest, given| without(&rest, given));
+    /// Returns the arguments of Kubernetes' components among the `installed` settings that were neither `given` by this run's file, nor
+    /// typed. Another path does not count, because it may be an earlier name of that file.
+    pub fn unclaimed_arguments(&self, installed: &Settings, given: &Settings) -> Vec<String> {
+        let claims = self.0.get(COMMAND_LINE).into_iter().chain([given]);
+        let unclaimed = claims.fold(installed.clone(), |rest, claimed| without(&rest, claimed));
         let arguments = unclaimed.iter().filter(|(name, _)| is_component_argument(name) && !is_kept(name));
         let named = arguments.flat_map(|(name, value)| match value {
             Value::Array(items) => {
@@ -156,17 +158,18 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_components_without_a_known_source_are_named() {
+    fn arguments_of_components_that_the_file_lacks_are_named_unless_they_were_typed() {
         let installed = settings(json!({
             "token-auth-file": "/tokens", "disable-admission-plugins": ["A", "B", "C", "D"], "scheduler-config": "/s",
             "request-timeout": "9s", "tls-san": ["a"], "service-cidr": "10.0.0.0/24",
         }));
         let mut sources = Sources::default();
+        sources.record(Some("/earlier"), &settings(json!({"token-auth-file": "/tokens"})), &Settings::new(), |_| true);
         let given = settings(json!({"request-timeout": "9s", "disable-admission-plugins": ["A"]}));
         for typed in ["C", "D"] {
             sources.record(Some("/base"), &given, &settings(json!({"disable-admission-plugins": [typed]})), |_| true);
         }
-        let named = sources.unclaimed_arguments(&installed);
+        let named = sources.unclaimed_arguments(&installed, &given);
         assert_eq!(named, ["token-auth-file", "disable-admission-plugins=B", "scheduler-config"]);
     }
 
