@@ -256,6 +256,9 @@ pub fn local_address(mut address: SocketAddr) -> SocketAddr {
 fn write_kubeconfigs(config: &ControlPlaneConfig, pki: &Pki, own_url: &str, url: &str) -> Result<PathBuf, PkiError> {
     let kubeconfig = config.directory.join("admin.kubeconfig");
     pki.write_admin_kubeconfig(&kubeconfig, own_url)?;
+    if let Err(error) = pki::record_shared_kubeconfig(&config.directory, config.write_kubeconfig.as_ref()) {
+        tracing::warn!(%error, "a copy of the admin kubeconfig may stay readable after its flags are removed");
+    }
     if let Some(copy) = &config.write_kubeconfig {
         pki.keep_admin_kubeconfig(copy.clone(), url)?;
         tracing::info!(file = %copy.path.display(), "wrote a copy of the admin kubeconfig");

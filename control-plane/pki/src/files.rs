@@ -1,7 +1,7 @@
 //! Reads and writes PEM files. Writes are atomic, and keys are readable only by their owner.
 
 use std::fs;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use file_util::atomic_file;
@@ -61,6 +61,26 @@ impl KubeconfigFile {
         let set_mode = |mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         self.mode.map_or(Ok(()), set_mode).map_err(error("set the mode of", path))
     }
+}
+
+/// Records which `copy` of the admin kubeconfig the master with this `directory` shares, by a link in it. The copy that it shared before,
+/// if that is another, becomes private.
+pub fn record_shared_kubeconfig(directory: &Path, copy: Option<&KubeconfigFile>) -> Result<(), PkiError> {
+    let link = directory.join("shared.kubeconfig");
+    let shared = copy.filter(|copy| copy.mode.is_some()).map(|copy| std::path::absolute(&copy.path));
+    let (shared, former) = (shared.transpose().map_err(error("write", &link))?, fs::read_link(&link).ok());
+    if former == shared {
+        return Ok(());
+    }
+    if let Some(former) = former {
+        // Whoever can write to its folder may have put a link to another file there.
+        if former.symlink_metadata().is_ok_and(|file| file.is_file()) {
+            fs::set_permissions(&former, fs::Permissions::from_mode(PRIVATE))
+                .map_err(error("set the mode of", &former))?;
+        }
+        fs::remove_file(&link).map_err(error("remove", &link))?;
+    }
+    shared.map_or(Ok(()), |shared| symlink(shared, &link).map_err(error("write", &link)))
 }
 
 /// Writes several files, replacing none until all are written, so that a full disk does not leave a certificate without its key.

@@ -24,6 +24,20 @@ fn config() -> PkiConfig {
 }
 
 #[test]
+fn shared_kubeconfig_becomes_private_once_no_flag_shares_it() {
+    let dir = tempfile::tempdir().expect("directory");
+    let copy = |name: &str, mode| KubeconfigFile { path: dir.path().join(name), mode, group: None, server: None };
+    let (shared, moved) = (copy("a", Some(0o644)), copy("b", Some(0o644)));
+    for (next, mode) in [(Some(&shared), 0o644), (None, 0o600), (Some(&copy("a", None)), 0o600), (Some(&moved), 0o600)]
+    {
+        record_shared_kubeconfig(dir.path(), Some(&shared)).expect("recorded");
+        shared.write("text").expect("written");
+        record_shared_kubeconfig(dir.path(), next).expect("recorded");
+        assert_eq!(shared.path.metadata().expect("file").permissions().mode() & 0o777, mode, "{next:?}");
+    }
+}
+
+#[test]
 fn key_files_are_readable_only_by_their_owner_and_survive_a_restart() {
     let dir = tempfile::tempdir().expect("directory");
     let tls = dir.path().join("tls");

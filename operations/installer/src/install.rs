@@ -16,7 +16,7 @@ use std::fs;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use admin::cluster::{ClusterAccess, SHARED};
+use admin::cluster::ClusterAccess;
 use admin::errors::{advice, describe};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use file_util::atomic_file;
@@ -78,7 +78,7 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         println!("It was not started, because of --no-start.");
         return former.map_or(Ok(()), FormerRole::forget);
     }
-    let (before, interrupted) = (Before::read(role, args.kubeconfig_copy.clone()).await?, interrupt::watch()?);
+    let (before, interrupted) = (Before::read(role).await?, interrupt::watch()?);
     let attempt = async {
         let is_unchanged = write(&args, former, program).await?;
         activate(&args, is_unchanged && runs(service, program) && observe::has_current_settings(role).await).await
@@ -88,9 +88,6 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         () = interrupted => Err(anyhow!("interrupted")),
     };
     let Err(error) = outcome else {
-        if service == Service::SERVER && args.kubeconfig_copy.as_deref() != Some(Path::new(SHARED)) {
-            make_private(Path::new(SHARED))?;
-        }
         return former.map_or(Ok(()), FormerRole::forget);
     };
     let undone = match former {
@@ -153,15 +150,6 @@ async fn write(args: &Options, former: Option<&FormerRole>, program: &str) -> Re
     service.init().enable()?;
     say(format_args!("{} is installed; its configuration is {}.", service.name(), service.config_file().display()));
     Ok(has_the_token && !is_new_unit)
-}
-
-/// Takes a copy of the admin kubeconfig from the users whom a former setting has let read it.
-fn make_private(copy: &Path) -> Result<()> {
-    if fs::metadata(copy).is_ok_and(|file| file.permissions().mode() & 0o077 != 0) {
-        fs::set_permissions(copy, fs::Permissions::from_mode(0o600)).with_context(|| copy.display().to_string())?;
-        say(format_args!("Only its owner can now read {}.", copy.display()));
-    }
-    Ok(())
 }
 
 /// Returns the flags with a pre-shared token that was given but changes nothing, each with the command that would change that token.

@@ -51,7 +51,7 @@ pub fn addresses_of(name: &str) -> impl Iterator<Item = IpAddr> {
 pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
     let path = node::find_program(program).with_context(|| format!("{program} is not installed"))?;
     let ran = std::process::Command::new(path).args(arguments).process_group(0).output()?;
-    let said = String::from_utf8_lossy(&ran.stderr);
+    let said = if ran.stderr.is_empty() { ran.status.to_string().into() } else { String::from_utf8_lossy(&ran.stderr) };
     ensure!(ran.status.success(), "{program} {}: {}", arguments.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }

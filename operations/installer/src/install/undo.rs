@@ -97,12 +97,12 @@ pub struct Before {
     was_failing: bool,
     /// The cluster's settings, on a master.
     cluster: Option<ClusterSettings>,
-    /// Where the new settings make a master write a copy of the admin kubeconfig.
-    kubeconfig_copy: Option<PathBuf>,
+    /// A master's folder under the new settings.
+    server_dir: PathBuf,
 }
 
 impl Before {
-    pub async fn read(role: &Role, kubeconfig_copy: Option<PathBuf>) -> Result<Self> {
+    pub async fn read(role: &Role) -> Result<Self> {
         let (service, init) = (role.service, role.service.init());
         let config = SavedFile::read(service.config_file())?;
         let others = [
@@ -118,16 +118,19 @@ impl Before {
         let tie = data_dir.map_or(Tie::None, |data_dir| Tie::read(service, &data_dir));
         let was_failing = matches!(state, State::Starting | State::Exited) || observe::has_failing_node(role).await;
         let cluster = masters::settings::saved(&role.data_dir).filter(|_| service == Service::SERVER);
-        Ok(Self { config, other_files, invocation, state, tie, was_failing, cluster, kubeconfig_copy })
+        let server_dir = role.data_dir.join("server");
+        Ok(Self { config, other_files, invocation, state, tie, was_failing, cluster, server_dir })
     }
 
     pub fn restore_files(&self) -> Result<()> {
-        // If the former settings share it too, the master does so again at its start.
-        if let Some(copy) = self.kubeconfig_copy.as_ref().filter(|_| self.config.has_changed()) {
-            super::make_private(copy)?;
-        }
+        let has_changed = self.config.has_changed();
         self.config.restore()?;
-        self.other_files.iter().try_for_each(SavedFile::restore)
+        self.other_files.iter().try_for_each(SavedFile::restore)?;
+        // The service may stay stopped. If the former settings share a kubeconfig too, the master does so again at its start.
+        if has_changed {
+            pki::record_shared_kubeconfig(&self.server_dir, None)?;
+        }
+        Ok(())
     }
 
     /// Brings the service back to its former settings, unless they cannot work. Returns the sentence that tells the operator in which
@@ -143,15 +146,17 @@ impl Before {
             service.set_token(None)?;
             return Ok(JOINED);
         }
-        let (invocation, state) = init.state()?;
+        // A state that cannot be read must not end the undo, so it counts as the worst.
+        let now = init.state().ok();
+        let has_restarted = now.as_ref().is_none_or(|(invocation, _)| *invocation != self.invocation);
         // A running agent could use its token at the next outage of its masters.
-        let holds_token = service == Service::AGENT && role.token.is_some() && invocation != self.invocation;
+        let holds_token = service == Service::AGENT && role.token.is_some() && has_restarted;
         if !self.config.has_changed() && !holds_token {
             self.restore_files()?;
             return Ok("This command has changed no setting, so it has restored none.");
         }
         let is_armed = membership::has_token_of_other_cluster(role) || membership::former_name(role).is_some();
-        let is_worse = self.state == State::Ready && state != State::Ready;
+        let is_worse = self.state == State::Ready && now.is_none_or(|(_, state)| state != State::Ready);
         if self.was_failing && !is_worse && !is_armed {
             return Ok("The new settings stay, because this machine did not work with the previous ones either.");
         }

@@ -16,6 +16,12 @@ printf '[Service]\nExecStart=k3s server\n[Install]\nWantedBy=multi-user.target\n
 systemctl enable k3s; ip link add cni0 type bridge; ip address add 10.42.0.1/24 dev cni0; ip link set cni0 up
 ";
 
+/// A script after which `systemctl show` is killed once if `/run/signal` exists.
+const KILLED_SYSTEMCTL: &str = r#"
+real=$(command -v systemctl); mv $real $real.real
+printf '#!/bin/sh\n[ "$1" = show ] && rm /run/signal 2>/dev/null && kill $$\nexec $0.real "$@"\n' >$real; chmod +x $real
+"#;
+
 /// Returns a folder that adds Xebec to a machine's `/usr`.
 fn programs() -> Result<TempDir> {
     let usr = tempfile::tempdir()?;
@@ -58,6 +64,14 @@ fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> 
     contains(&printed, "The previous configuration was restored")?;
     ensure!(node.run(files)? == before);
     contains(&node.run(&join)?, "--token has no effect")?;
+
+    // The former containerd keeps running, and the signal also ends the undo's first question to systemd.
+    node.run(KILLED_SYSTEMCTL)?;
+    let change = interrupted(&format!("{join} --default-runtime nvidia"), "Waiting: .*no handler nvidia");
+    let printed = node.fail(&change.replace("kill -HUP", "touch /run/signal; kill -HUP"))?;
+    contains(&printed, "The previous configuration was restored")?;
+    ensure!(node.run(files)? == before);
+    node.run("test ! -e /run/signal")?;
 
     master.run(CLOSE_PEER_PORT)?;
     let promote = format!("xebec install server --token {TOKEN}");
