@@ -11,6 +11,7 @@ const UNSTABLE: [(&str, &[&str]); 2] = [
         "xebec cluster restore", "xebec cluster reset", "xebec cluster rejoin", "xebec cluster promote", "--cluster-reset",
         "xebec secrets-encrypt rotate-keys", "xebec certificate rotate*", "xebec cluster kubernetes-version",
         "xebec import", "xebec migrate", "--load-balancer-pool", "--gateway-api", "--oidc-*", "--authentication-config",
+        "--authentication-token-webhook-*", "--authorization-config", "--authorization-webhook-*", "--audit-webhook-*",
         "--selinux", "--offline-*",
     ]),
     ("experimental", &[
