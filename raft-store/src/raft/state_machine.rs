@@ -132,6 +132,10 @@ impl StateMachine {
         })
     }
 
+    pub(super) fn snapshots(&self) -> Arc<Mutex<SnapshotState>> {
+        self.kept.clone()
+    }
+
     /// Returns the id of the last entry that was applied.
     pub fn last_applied(&self) -> Option<LogId> {
         self.applied

@@ -107,6 +107,28 @@ async fn large_values_that_were_removed_before_a_restart_free_their_space_after_
     store.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_that_are_removed_after_a_crash_free_their_space() {
+    let disk = SmallDisk::mount(DISK_BYTES).unwrap();
+    let store = open(&Config::new(disk.path().join("data"))).await;
+    for number in 0..160 {
+        put_large(&store, number).await.unwrap();
+    }
+    store.defragment().await.unwrap();
+    let (before, mut revision) = (store.status().db_size, 0);
+    for number in 0..160 {
+        revision = put(&store, &format!("large/{number}"), "small").await;
+    }
+    // A copy of the running member has these writes only in its log.
+    let copy = std::process::Command::new("cp").current_dir(disk.path()).args(["-a", "data", "crashed"]).status();
+    assert!(copy.unwrap().success());
+    store.shutdown().await;
+    let store = open(&Config::new(disk.path().join("crashed"))).await;
+    store.compact(revision, true).await.unwrap();
+    until(|| store.status().db_size < before / 2).await;
+    store.shutdown().await;
+}
+
 /// The ballast is gone here, as if another program took at once whatever the member releases.
 #[tokio::test(flavor = "multi_thread")]
 async fn start_on_a_full_disk_writes_only_into_space_that_the_member_owns() {
