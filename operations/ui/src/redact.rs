@@ -32,7 +32,7 @@ const SHARED_PATTERNS: [&str; 3] = [
     // A part of an object that the API rejected. Policies and webhooks quote it in words of their own.
     r"(?<keep> denied (the )?request: ).+",
     r"(?<keep>Invalid value: )[{\[].*",
-    r"(?i)(?<keep>NAME\\? *[:=] *)VALUE",
+    r#"(?i)(?<keep>NAME\\?["']? *[:=] *)VALUE"#,
 ];
 const NAME: &str = "(token|secret|password|passwd|passphrase|credentials?|(api|access|secret|private)[-_]?key)";
 const VALUE: &str = r#"(\\".*?\\"|"(\\.|[^"\\\n])*"|'[^'\n]*'|\S+)"#;
@@ -111,6 +111,7 @@ mod tests {
             r#"{"password": "a \" hunter2"}"#,
             r#"body="{\"apiKey\":\"a hunter2\"}""#,
             "{\"password\" : \"a hunter2\"}\n",
+            "'password' : hunter2",
             "known-hunter2",
             r#"token=a \"hunter2"#,
             r#"exec: \"/db -p hunter2\": stat /db -p hunter2: no such file or directory"#,

@@ -171,8 +171,12 @@ impl Sources {
     }
 
     async fn list(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Row> {
+        self.select(kind, namespace, ListParams::default()).await
+    }
+
+    async fn select(&self, kind: &Kind, namespace: Option<&str>, parameters: ListParams) -> Vec<Row> {
         let api = api(self.client(), kind, namespace);
-        let (mut rows, mut parameters) = (Vec::new(), ListParams::default().limit(PAGE));
+        let (mut rows, mut parameters) = (Vec::new(), parameters.limit(PAGE));
         loop {
             let page = timeout(PAGE_TIMEOUT, api.list(&parameters)).await;
             let page = match page.map_err(|elapsed| kube::Error::Service(elapsed.into())).flatten() {
@@ -229,6 +233,11 @@ impl Sources {
         self.load(WORKLOADS.iter().chain([slices, nodes, classes]), self.namespace()).await;
         self.load([pods, services, claims].into_iter(), self.namespace()).await;
         self.load([ingresses, &NAMESPACES].into_iter(), self.namespace()).await;
+        // Only an Event shows that a CronJob cannot start its Jobs.
+        if self.rows.lock().get("CronJob").is_some_and(|rows| !rows.is_empty()) {
+            let warnings = ListParams::default().fields("involvedObject.kind=CronJob,type=Warning");
+            self.insert(events.name, self.select(events, self.namespace(), warnings).await);
+        }
         let namespaces: BTreeSet<_> = self.failing().iter().take(explained).map(|row| row.namespace.clone()).collect();
         for namespace in namespaces.iter().filter(|namespace| !namespace.is_empty()) {
             self.load([events].into_iter(), Some(namespace)).await;

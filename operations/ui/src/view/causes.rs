@@ -11,6 +11,9 @@ use crate::row::{Level, Row, Rows, key};
 const OVERDUE_SECONDS: i64 = 30;
 /// Parts of the messages with which the scheduler says that a pod lacks a volume.
 const ABOUT_VOLUMES: [&str; 3] = ["PersistentVolumeClaim", "persistent volumes", "VolumeBinding"];
+/// The reasons of the Events with which a CronJob's controller says that it has started no Job. It sends the last before each attempt once
+/// a hundred have failed.
+const NOT_STARTED: [&str; 4] = ["FailedCreate", "MissSchedule", "UnknownTimeZone", "TooManyMissedTimes"];
 
 pub struct Causes<'a> {
     rows: &'a Rows,
@@ -90,10 +93,9 @@ impl<'a> Causes<'a> {
         Some(if is_awaited { claim } else { claim.listed() })
     }
 
-    /// Returns a CronJob that runs nothing, if its controller has warned since its last success. A Job that was rejected or missed leaves
-    /// no other trace.
+    /// Returns a CronJob that runs nothing, if a Job could not start since its last success. That leaves no trace but an Event.
     pub fn cron_job(&self, cron_job: &Row) -> Option<Row> {
-        let warning = self.events.get(cron_job.text("uid")).filter(|event| event.needs_attention())?;
+        let warning = self.events.get(cron_job.text("uid")).filter(|event| NOT_STARTED.contains(&&*event.status))?;
         let is_waiting = cron_job.level == Level::Ok && cron_job.fields["idle"] == true;
         (is_waiting && warning.text("seen") > cron_job.text("succeeded"))
             .then(|| cron_job.clone().status(Level::Warning, "Degraded").why(&warning.why))

@@ -165,7 +165,7 @@ fn every_kind_of_workload_is_listed_once_with_the_cause_of_its_pod() {
 #[test]
 fn cron_job_whose_jobs_are_rejected_needs_attention_until_one_runs() {
     let event = json!({"kind": "Event", "metadata": {"name": "e"}, "type": "Warning", "message": "exceeded quota",
-        "involvedObject": {"uid": "c"}, "lastTimestamp": "2026-01-01T00:05:00Z"});
+        "reason": "FailedCreate", "involvedObject": {"uid": "c"}, "lastTimestamp": "2026-01-01T00:05:00Z"});
     let check = |spec, status| problems([&object("CronJob", "c", "", spec, status), &event]);
     for status in [json!({}), json!({"lastSuccessfulTime": "2026-01-01T00:04:00Z"})] {
         assert_eq!(check(json!({}), status), ["CronJob c, Degraded: exceeded quota"]);
@@ -173,6 +173,9 @@ fn cron_job_whose_jobs_are_rejected_needs_attention_until_one_runs() {
     assert!(check(json!({}), json!({"active": [{}]})).is_empty());
     assert!(check(json!({}), json!({"lastSuccessfulTime": NOW})).is_empty());
     assert!(check(json!({"suspend": true}), json!({})).is_empty());
+    let mut manual_run = event.clone();
+    manual_run["reason"] = "UnexpectedJob".into();
+    assert!(problems([&object("CronJob", "c", "", json!({}), json!({})), &manual_run]).is_empty());
 }
 
 #[test]
