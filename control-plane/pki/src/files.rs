@@ -1,7 +1,9 @@
 //! Reads and writes PEM files. Writes are atomic, and keys are readable only by their owner.
 
+use std::ffi::OsString;
 use std::fs;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, symlink};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use file_util::atomic_file;
@@ -63,24 +65,33 @@ impl KubeconfigFile {
     }
 }
 
-/// Records which `copy` of the admin kubeconfig the master with this `directory` shares, by a link in it. The copy that it shared before,
-/// if that is another, becomes private.
+/// Records which `copy` of the admin kubeconfig the master with this `directory` shares. The copy that it shared before, if that is
+/// another, becomes private.
 pub fn record_shared_kubeconfig(directory: &Path, copy: Option<&KubeconfigFile>) -> Result<(), PkiError> {
-    let link = directory.join("shared.kubeconfig");
+    let record = directory.join("shared-kubeconfig");
     let shared = copy.filter(|copy| copy.mode.is_some()).map(|copy| std::path::absolute(&copy.path));
-    let (shared, former) = (shared.transpose().map_err(error("write", &link))?, fs::read_link(&link).ok());
+    let shared = shared.transpose().map_err(error("write", &record))?;
+    let former = match fs::read(&record) {
+        Err(source) if source.kind() == std::io::ErrorKind::NotFound => None,
+        read => Some(PathBuf::from(OsString::from_vec(read.map_err(error("read", &record))?))),
+    };
     if former == shared {
         return Ok(());
     }
-    if let Some(former) = former {
-        // Whoever can write to its folder may have put a link to another file there.
-        if former.symlink_metadata().is_ok_and(|file| file.is_file()) {
-            fs::set_permissions(&former, fs::Permissions::from_mode(PRIVATE))
-                .map_err(error("set the mode of", &former))?;
-        }
-        fs::remove_file(&link).map_err(error("remove", &link))?;
+    former.map_or(Ok(()), |former| make_private(&former))?;
+    match shared {
+        Some(shared) => write(&record, shared.as_os_str().as_bytes(), PRIVATE),
+        None => fs::remove_file(&record).map_err(error("remove", &record)),
     }
-    shared.map_or(Ok(()), |shared| symlink(shared, &link).map_err(error("write", &link)))
+}
+
+/// Lets only its owner read a copy of the admin kubeconfig, if that exists.
+pub fn make_private(copy: &Path) -> Result<(), PkiError> {
+    // Whoever can write to its folder may have put a link to another file there.
+    if copy.symlink_metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o077 != 0) {
+        fs::set_permissions(copy, fs::Permissions::from_mode(PRIVATE)).map_err(error("set the mode of", copy))?;
+    }
+    Ok(())
 }
 
 /// Writes several files, replacing none until all are written, so that a full disk does not leave a certificate without its key.

@@ -41,7 +41,7 @@ use profile::Profile;
 use store_pki::StorePki;
 
 pub use client_trust::{ClientCertificate, ClientTrust, PeerCertificate};
-pub use files::{KubeconfigFile, record_shared_kubeconfig};
+pub use files::{KubeconfigFile, make_private, record_shared_kubeconfig};
 pub use key_file::keys_in_pem;
 pub use kubeconfig::{cluster_info, kubeconfig, with_ca};
 pub use rotation::{

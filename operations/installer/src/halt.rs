@@ -40,6 +40,10 @@ pub(crate) async fn without_asking(data_dir: &Path, purge: bool) -> Result<()> {
     }
     if purge {
         parts.extend(["server", "witness"].into_iter().filter(|part| is_own(part)));
+        // The copy may still open the rest of the cluster.
+        if let Err(error) = pki::record_shared_kubeconfig(&data_dir.join("server"), None) {
+            eprintln!("warning: a copy of the admin kubeconfig may stay readable: {error}");
+        }
         crate::purge::delete(data_dir, &parts)?;
     }
     Ok(())

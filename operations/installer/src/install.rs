@@ -16,7 +16,7 @@ use std::fs;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use admin::cluster::ClusterAccess;
+use admin::cluster::{ClusterAccess, SHARED};
 use admin::errors::{advice, describe};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use file_util::atomic_file;
@@ -88,6 +88,10 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         () = interrupted => Err(anyhow!("interrupted")),
     };
     let Err(error) = outcome else {
+        // Version 0.6 has not recorded the copy that it shared.
+        if service == Service::SERVER && args.kubeconfig_copy.as_deref() != Some(Path::new(SHARED)) {
+            pki::make_private(Path::new(SHARED))?;
+        }
         return former.map_or(Ok(()), FormerRole::forget);
     };
     let undone = match former {

@@ -9,7 +9,7 @@ const API: &str = "api-server";
 /// A master's check that fails while its agent does not run.
 const AGENT: &str = "node-agent";
 /// The check that fails while containerd runs with former settings. The node is Ready then, but may not be after its next reboot.
-const RUNTIME_UPDATE: &str = "containerd-update";
+pub const RUNTIME_UPDATE: &str = "containerd-update";
 /// The checks that need a master, besides the runtime.
 const REGISTRATION: [&str; 2] = ["startup", "node"];
 

@@ -13,7 +13,7 @@ use kube::Api;
 use machine::health_socket;
 use machine::service::{Service, State};
 
-use super::node_checks::Goal;
+use super::node_checks::{Goal, RUNTIME_UPDATE};
 use super::say;
 use crate::{Role, check, membership};
 
@@ -204,10 +204,13 @@ fn needs_provider(role: &Role) -> bool {
         || role.node.as_ref().is_some_and(|node| node.kubelet.container_runtime_endpoint.is_some())
 }
 
-/// Returns whether this machine's node reports problems that would fail an installation.
+/// Returns whether this machine's node reports problems that keep it from working. It works with an outdated containerd.
 pub async fn has_failing_node(role: &Role) -> bool {
     let report = health_socket::ask(&role.data_dir).await;
-    report.is_some_and(|report| !Goal::of(&report, needs_provider(role), true).missed_by(&report).is_empty())
+    report.is_some_and(|report| {
+        let problems = Goal::of(&report, needs_provider(role), true).missed_by(&report);
+        problems.iter().any(|problem| problem.check != RUNTIME_UPDATE)
+    })
 }
 
 /// Returns the goal that this machine's node has reached, or fails with the problems that keep it from that.

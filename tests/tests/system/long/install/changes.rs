@@ -93,11 +93,16 @@ fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> 
     master.run("xebec cluster settings | grep 'network-backend *routes'")?;
     master.run("test $(stat -c %a /etc/xebec/admin.kubeconfig) = 600")?;
 
+    master.run("xebec install server --write-kubeconfig /srv/admin.yaml --write-kubeconfig-mode 644")?;
+
     // A master that votes is never undone, even if its node fails.
     master.run("nft delete table inet own")?;
     let printed = node.fail(&interrupted(&format!("{promote} --snapshotter stargz"), "The API is ready"))?;
     contains(&printed, "This machine stays a master")?;
-    contains(&master.run("xebec member list")?, " voter ")
+    contains(&master.run("xebec member list")?, " voter ")?;
+
+    master.run("test $(stat -c %a /srv/admin.yaml) = 644; systemctl stop xebec-server; xebec uninstall --purge")?;
+    master.run("test $(stat -c %a /srv/admin.yaml) = 600").map(drop)
 }
 
 #[test]
