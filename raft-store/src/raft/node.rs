@@ -382,8 +382,7 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     let raft_config = Arc::new(raft_config.validate().map_err(|error| failed(error.to_string()))?);
     let snapshots = storage.state_machine.snapshots();
     let raft = Raft::new(member, raft_config, network, storage.log, storage.state_machine).await;
-    // openraft asks for a snapshot after it has replayed the log. Nobody receives it, and it would keep what compactions remove.
-    snapshots.lock().sending = None;
+    snapshots.lock().has_started = true;
     raft.map_err(|error| failed(error.to_string()))
 }
 

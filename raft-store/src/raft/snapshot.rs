@@ -58,6 +58,9 @@ pub struct SnapshotState {
     pub durable: Option<SnapshotMeta>,
     /// The snapshot that is being sent. It is kept until the next checkpoint, so that an interrupted transfer can resume.
     pub sending: Option<Arc<Source>>,
+    /// Whether openraft has started. Until then it gets only the durable snapshot, although it has replayed the log: a later one would let
+    /// a checkpoint purge entries that no flush includes, and would keep what compactions remove.
+    pub has_started: bool,
 }
 
 impl SnapshotState {

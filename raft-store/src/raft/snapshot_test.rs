@@ -242,14 +242,14 @@ async fn log_is_held_only_for_a_transfer_that_progresses_or_may_resume() {
     put(&store, "k", b"v").await;
     let snapshot = store.raft().get_snapshot().await.unwrap().unwrap().snapshot;
     let source = snapshot.source().unwrap();
-    let state = super::snapshot::SnapshotState { durable: None, sending: Some(source.clone()) };
+    let state = super::snapshot::SnapshotState { sending: Some(source.clone()), ..Default::default() };
     assert!(state.holds_log());
     *source.progressed.lock() = Some(source.created - limits::SNAPSHOT_HOLDS_LOG);
     assert!(!state.holds_log());
     // Nothing else holds this source, as between two attempts.
     let idle = crate::snapshot::Source::new(1, 1, store.view()).unwrap().unwrap();
     let now = idle.created;
-    let state = super::snapshot::SnapshotState { durable: None, sending: Some(idle.into()) };
+    let state = super::snapshot::SnapshotState { sending: Some(idle.into()), ..Default::default() };
     for (progressed, holds) in
         [(None, false), (Some(now), true), (Some(now - limits::SNAPSHOT_AWAITS_RESUMPTION), false)]
     {

@@ -124,7 +124,7 @@ impl StateMachine {
             writes: WriteSet::default(),
             applied,
             membership,
-            kept: Arc::new(Mutex::new(SnapshotState { durable, sending: None })),
+            kept: Arc::new(Mutex::new(SnapshotState { durable, sending: None, has_started: false })),
             data_dir,
             runs: false,
             outputs,
@@ -387,7 +387,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
-        if !self.runs {
+        if !self.runs || !self.kept.lock().has_started {
             let durable = self.kept.lock().durable.clone();
             return Ok(durable.map(|meta| RaftSnapshot { meta, snapshot: StateSnapshot::Durable }));
         }
@@ -433,7 +433,7 @@ impl StateMachine {
             index = applied.map(|id| id.index),
             "installed a snapshot from the leader"
         );
-        *self.kept.lock() = SnapshotState { durable: Some(meta.clone()), sending: None };
+        *self.kept.lock() = SnapshotState { durable: Some(meta.clone()), sending: None, has_started: true };
         let removed = load_removed(&*engine).map_err(io::Error::other)?;
         self.outputs.removed.send_replace(removed);
         self.term_changes = TermChanges::load(&*engine).map_err(io::Error::other)?;
