@@ -23,8 +23,8 @@ const PATTERNS: [&str; 13] = [
     r"(?i)(?<keep>\b(bearer|basic) +)[\w.~+/=-]{8,}",
     r"(?i)(?<keep>[?&](x-amz-)?sig(nature)?=)[^&\s]+",
     r#"(?i)(?<keep>NAME(\\?["']( *=|:)| *=) *)VALUE"#,
-    // A space before the colon and a bare word are the kubelet's `volume "db-secret" : configmap "db" not found`.
-    r#"(?i)(?<keep>NAME\\?["'] +: *)([\\"'0-9].*)"#,
+    // The first alternative keeps the kubelet's `volume "db-secret" : configmap "db" not found` whole.
+    r#"(?<cause>\bvolume \\?"[^"]*" :)|(?i)(?<keep>NAME\\?["'] +: *)VALUE"#,
     r"(?i)(?<keep>--[\w-]*NAME +)VALUE",
 ];
 /// The further patterns for text that is shared with third parties. They would erase the cause from many a message.
@@ -82,6 +82,7 @@ fn without(text: &str, patterns: &[Regex], mut secrets: Vec<Range<usize>>) -> St
         let length = |group| found.name(group).map_or(0, |group| group.len());
         secrets.extend(found.get(0).map(|all| all.start() + length("keep")..all.end() - length("cause")));
     }
+    secrets.retain(|secret| !secret.is_empty());
     secrets.sort_by_key(|secret| secret.start);
     let (mut rest, mut at) = (String::new(), 0);
     for secret in secrets {
@@ -133,6 +134,7 @@ mod tests {
             r#"exec: "/app --db-password=hunter2": stat /app --db-password=hunter2: no such file or directory"#;
         assert_eq!(redact_for_display(quoted), "exec: [redacted] no such file or directory");
         assert_eq!(redact_for_display(r#"token=a {"secret": "b"}"#), r#"token=[redacted] {"secret": [redacted]}"#);
+        assert_eq!(redact_for_display(r#""password" : hunter2"#), r#""password" : [redacted]"#);
         for cause in [
             r#"MountVolume.SetUp failed for volume "db-credentials" : secret "db" not found"#,
             "failed to fetch oauth token: unexpected status 401",
