@@ -96,7 +96,7 @@ pub enum Command {
     /// The first start generates the cluster's certificates and prints the path of the admin kubeconfig. All state is stored under
     /// --data-dir; a restart with the same directory resumes the cluster.
     Server(Box<ServerArgs>),
-    /// Run a worker: join a cluster with a token and run its pods.
+    /// Run a node: join a cluster with a token and run its pods.
     ///
     /// `xebec token create` on a master prints the token. It is needed only once: the node stores its certificates under --data-dir
     /// and renews them automatically.

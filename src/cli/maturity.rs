@@ -12,7 +12,7 @@ const UNSTABLE: [(&str, &[&str]); 2] = [
         "xebec secrets-encrypt rotate-keys", "xebec certificate rotate*", "xebec cluster kubernetes-version",
         "xebec import", "xebec migrate", "--load-balancer-pool", "--gateway-api", "--oidc-*", "--authentication-config",
         "--authentication-token-webhook-*", "--authorization-config", "--authorization-webhook-*", "--audit-webhook-*",
-        "--selinux", "--offline-*",
+        "--selinux", "--offline-*", "xebec check", "xebec uninstall", "xebec envtest", "xebec report", "xebec explain-connection",
     ]),
     ("experimental", &[
         "--self-fence", "--embedded-registry", "xebec token rotate-server", "xebec secrets-encrypt rotate-root-key",

@@ -45,7 +45,7 @@ pub enum Step {
 
 #[derive(Args, Debug, Clone)]
 pub struct MachineArgs {
-    /// Join token of a worker or of a further master, from `xebec token create`.
+    /// Join token of a node or of a further master, from `xebec token create`.
     #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// Flags of `xebec install`, which take precedence over the translated ones.

@@ -32,7 +32,7 @@ pub struct NetworkArgs {
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size_ipv6: Option<u8>,
     /// How pods reach other nodes: `auto` uses routes where they work and VXLAN elsewhere, `wireguard` encrypts, `none` leaves the
-    /// pod network to another CNI provider [default: vxlan in a new cluster].
+    /// pod network to another CNI provider; all but `vxlan` are beta [default: vxlan in a new cluster].
     #[arg(long, value_name = "NAME", value_parser = ["auto", "routes", "vxlan", "wireguard", "none"])]
     network_backend: Option<String>,
     /// Do not run the service proxy on any node, because something else implements Services.

@@ -134,7 +134,7 @@ async fn write(args: &Options, former: Option<&FormerRole>, program: &str) -> Re
     }
     for (flag, command) in unused_tokens {
         say(format_args!(
-            "This machine stays in its cluster, so {flag} has no effect; `{command}` changes the cluster's token."
+            "This machine stays in its cluster, so {flag} has no effect; `{command}` changes the pre-shared token."
         ));
     }
     if let Some(former) = former {
