@@ -9,7 +9,7 @@ use testbed_core::skip;
 use crate::command::run;
 
 /// The commits of all releases, oldest first.
-pub const RELEASES: [&str; 6] = ["3386ab4", "e5104f9", "118910e", "6a710e88", "48be6ec9", "b104d60b"];
+pub const RELEASES: [&str; 7] = ["3386ab4", "e5104f9", "118910e", "6a710e88", "48be6ec9", "b104d60b", "84b4d69f"];
 
 /// Unpacks the binary of the latest release into `directory` and returns its path, for tests that upgrade from that release. Returns `None`
 /// if the external test data is missing.
