@@ -405,11 +405,6 @@ pub fn cluster_id_in(path: &Path) -> Option<u64> {
     Some(read_identity(path).ok()??.cluster_id)
 }
 
-/// The id of the member that owns the data directory `path`, without opening it. None if that cannot be read.
-pub fn member_id_in(path: &Path) -> Option<u64> {
-    Some(read_identity(path).ok()??.member_id)
-}
-
 fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     let raw = match fs::read(path.join(IDENTITY)) {
         Ok(raw) => raw,

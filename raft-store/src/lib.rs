@@ -79,7 +79,7 @@ mod watch;
 
 pub use self::health::{Health, MemberHealth, Repair};
 pub use config::{Bootstrap, Config, OpenError, Options};
-pub use data_dir::{cluster_id_in, identity_file, member_id_in};
+pub use data_dir::{cluster_id_in, identity_file};
 pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};

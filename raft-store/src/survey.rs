@@ -21,8 +21,6 @@ pub struct MemberSurvey {
     pub cluster_id: u64,
     /// The peer URLs of all members of its cluster.
     pub peer_urls: Vec<String>,
-    /// The ids of the members that its cluster has removed.
-    pub removed: Vec<u64>,
     /// Whether it leads, applies its log, and a majority has just confirmed it as the leader.
     pub leads_quorum: bool,
     /// The index of its last committed entry, if it applies its log. It grows only while the cluster has a quorum.
@@ -36,7 +34,6 @@ pub async fn survey(network: &dyn PeerNetwork, url: &str, limit: Duration) -> Op
     let mut found = MemberSurvey {
         cluster_id: info.cluster,
         peer_urls: info.members.iter().flat_map(|(_, member)| member.peer_urls.clone()).collect(),
-        removed: info.removed,
         leads_quorum: false,
         committed: None,
     };

@@ -59,8 +59,8 @@ xebec snapshot save before-upgrade.snapshot
 xebec snapshot list
 xebec snapshot status before-upgrade.snapshot
 xebec snapshot restore store.snapshot --data-dir /srv/store
-xebec cluster restore before-upgrade.snapshot
-xebec cluster restore --to-time 2027-01-31T09:30:00Z
+xebec cluster restore before-upgrade.snapshot --replace
+xebec cluster restore --to-time 2027-01-31T09:30:00Z --test-copy
 xebec cluster reset
 xebec cluster settings --set network-backend=vxlan
 xebec cluster kubernetes-version

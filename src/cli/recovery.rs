@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use masters::Purpose;
 
 use super::continuous_backup::MomentArgs;
 use super::kubernetes::KubernetesVersionArgs;
@@ -28,17 +29,17 @@ pub enum RecoveryCommand {
     /// The masters restart one at a time, and containers keep running. A raise needs a version of Xebec that has it on every master and
     /// node. A lowering lists the objects that the lower version lacks, and changes nothing while there are any.
     KubernetesVersion(KubernetesVersionArgs),
-    /// Make a restored copy the cluster itself: it takes the original's --api-vip and pool, and uploads snapshots.
+    /// Make a test copy the cluster itself: it takes the original's API port, --api-vip and pool, and uploads snapshots.
     ///
-    /// Refuses while a member of the original responds.
+    /// The copy may be running or stopped. Refuses while a member of the original responds.
     Promote,
-    /// Restore the cluster from a snapshot or to a moment, with this master as its only member.
-    ///
-    /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
+    /// Restore the cluster from a snapshot or to a moment, with this master as its only member. Needs --replace or --test-copy.
     Restore {
-        /// Snapshot file of a master, replaced/TIME to undo a restore, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in the bucket, or `latest`.
-        #[arg(required_unless_present = "to_time")]
+        /// Snapshot file of a master, replaced/TIME to undo a restore, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in
+        /// the bucket, or `latest` [default: the datastore that `xebec snapshot restore` has put in place].
         file: Option<PathBuf>,
+        #[command(flatten)]
+        purpose: PurposeArgs,
         #[command(flatten)]
         moment: MomentArgs,
         /// Pre-shared token or server token of the snapshot's cluster, if this machine lacks it or has a later one. Prefer the
@@ -80,6 +81,28 @@ pub enum RecoveryCommand {
         #[arg(long)]
         token: Option<String>,
     },
+}
+
+#[derive(Args, Debug, Clone, Copy)]
+pub struct PurposeArgs {
+    /// Replace the cluster. Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
+    /// Refused while the cluster has a quorum, unless this master is a ready member of it.
+    #[arg(long, conflicts_with = "test_copy")]
+    replace: bool,
+    /// Test the backup on a machine that is no master. The copy leaves the cluster's masters, nodes and backups alone, and serves its API
+    /// at --https-port plus 20000.
+    #[arg(long)]
+    test_copy: bool,
+}
+
+impl PurposeArgs {
+    pub fn purpose(self) -> Option<Purpose> {
+        match self {
+            Self { replace: true, .. } => Some(Purpose::Replace),
+            Self { test_copy: true, .. } => Some(Purpose::TestCopy),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Args, Debug, Clone)]

@@ -43,10 +43,8 @@ impl LocalMaster {
 
     pub fn snapshot_dir(&self) -> PathBuf {
         let installed = self.installed.as_ref();
-        match installed.and_then(|args| args.snapshots.etcd_snapshot_dir.as_ref()) {
-            Some(folder) => Path::new("/").join(folder),
-            None => self.server().join("snapshots"),
-        }
+        let configured = installed.and_then(|args| args.snapshots.etcd_snapshot_dir.as_ref());
+        masters::backups::snapshot_dir(&self.server(), configured.map(|folder| Path::new("/").join(folder)))
     }
 
     /// Returns the S3 bucket that the command's flags name, or else the one that the installed service uses.

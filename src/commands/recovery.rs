@@ -1,18 +1,21 @@
-//! Implements the disaster recovery commands `xebec cluster restore`, `reset` and `rejoin`. Each is run on a master, and carries out its
+//! Implements the disaster recovery commands `xebec cluster restore`, `reset`, `rejoin` and `promote`. Each is run on a master, and carries out its
 //! whole procedure.
 
 mod diff;
 mod newer;
+mod purpose;
 mod settings;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use admin::cluster::ClusterAccess;
-use admin::token;
+use admin::{status, token};
 use anyhow::{Context, Result, ensure};
 use file_util::atomic_file;
+use machine::service::{Service, State};
 use masters::join_token::{JoinToken, Role, Token};
-use masters::{Assurance, Recovered, Restore};
+use masters::{Assurance, Intent, MasterDirectory, Purpose, Recovered, Restore, copy};
 use tokio::task::spawn_blocking;
 
 use super::local_master::LocalMaster;
@@ -24,6 +27,15 @@ use crate::cli::s3::S3Args;
 /// The lifetime of the join token that a rejoin creates. It leaves enough time to start the master by hand if it is not installed as a
 /// service.
 const TOKEN_TTL: &str = "1h";
+/// How long a promoted test copy may take to restart at its usual port.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+const NEXT_STEPS: &str =
+    "If you revoked a CA, key or token while this master was not running in the cluster, revoke it again.
+Run `xebec cluster rejoin` on each master that stops, once this one is ready.
+A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.";
+const TEST_COPY: &str =
+    "This master runs a test copy, which leaves the original's masters, nodes, addresses and backups alone.
+Its API is at --https-port plus 20000, by default 26443. If the original is lost, run `xebec cluster promote`.";
 
 pub async fn run(args: RecoveryArgs) -> Result<()> {
     let find = || LocalMaster::find(args.data_dir.as_deref());
@@ -33,12 +45,18 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
             return admin::kubernetes_version::run(args.options()).await;
         }
         RecoveryCommand::Promote => {
-            return settings::promote(&ClusterAccess::at(&find()?.data_dir)).await;
-        }
-        RecoveryCommand::Restore { file, moment, token, accept_data_loss, s3 } => {
             let master = find()?;
+            if promote(&master).await? && !master.is_service() {
+                return Ok(());
+            }
+        }
+        RecoveryCommand::Restore { file, purpose, moment, token, accept_data_loss, s3 } => {
+            let purpose = purpose.purpose().ok_or_else(purpose::missing)?;
+            let master = find()?;
+            let intent =
+                Intent { purpose, was_ready: is_ready_service(&master).await, has_address: machine::has_address };
             let prepared = prepare(&master, file, moment, parse(token)?, &s3, accept_data_loss).await;
-            restore(&master, prepared.context("nothing was restored")?).await?;
+            restore(&master, prepared.context("nothing was restored")?, intent).await?;
         }
         RecoveryCommand::Reset { accept_data_loss } => reset(&find()?, accept_data_loss).await?,
         RecoveryCommand::Diff { old_data, export } => {
@@ -77,7 +95,9 @@ async fn prepare(
         })
         .await;
     }
-    let mut file = file.context("specify a FILE, or --to-time")?;
+    let Some(mut file) = file else {
+        return spawn_blocking(move || Restore::prepare_in_place(&server, token.as_ref())).await?;
+    };
     if s3.is_given()
         && let Some(bucket) = master.bucket(s3)?
     {
@@ -99,7 +119,18 @@ async fn prepare(
     Ok(prepared)
 }
 
-async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
+/// Returns whether the master is ready. One that is no service is stopped before a restore or reset.
+async fn is_ready_service(master: &LocalMaster) -> bool {
+    // The kubeconfig of a stopped clone leads to the original.
+    let runs = || Service::SERVER.init().state().is_ok_and(|(_, state)| state == State::Ready);
+    master.is_service() && runs() && status::is_ready(&ClusterAccess::at(&master.data_dir)).await
+}
+
+async fn restore(master: &LocalMaster, mut prepared: Restore, intent: Intent) -> Result<()> {
+    if master.is_service() {
+        let checked = spawn_blocking(move || prepared.check(intent).map(|()| prepared));
+        prepared = checked.await?.context("nothing was restored")?;
+    }
     let version = prepared.kubernetes_version();
     match masters::settings::saved(&master.data_dir).map(|settings| settings.kubernetes_version) {
         Some(current) if current == version => {}
@@ -109,9 +140,13 @@ async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
         None => println!("The snapshot has Kubernetes {version}."),
     }
     let commit = move || {
-        let restored = prepared.commit()?;
-        println!("The snapshot is restored, and this master is the cluster's only one.");
-        print_next_steps(&restored);
+        let restored = prepared.commit(intent)?;
+        println!("The snapshot is restored.");
+        print_changes(&restored);
+        match intent.purpose {
+            Purpose::Replace => println!("{NEXT_STEPS}"),
+            Purpose::TestCopy => println!("{TEST_COPY}"),
+        }
         Ok(())
     };
     master.while_stopped(commit).await
@@ -119,36 +154,55 @@ async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
 
 async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {
     let server = existing(master)?;
-    // Any other master is stopped before the command.
-    let was_ready = master.is_service() && admin::status::is_ready(&ClusterAccess::at(&master.data_dir)).await;
+    let was_ready = is_ready_service(master).await;
     let (folder, needs_survey) = (server.clone(), master.is_service() && !was_ready && !accepts_loss);
     let had_quorum = needs_survey && spawn_blocking(move || masters::others_have_quorum(&folder)).await??;
     let reset = move || {
         let recovered = masters::reset_store(&server, Assurance { was_ready, had_quorum, accepts_loss })?;
         println!("This master is the cluster's only one.");
-        recovered.iter().for_each(print_next_steps);
+        recovered.iter().for_each(print_changes);
+        if recovered.is_some() && !copy::is_copy(&server) {
+            println!("{NEXT_STEPS}");
+        }
         Ok(())
     };
     master.while_stopped(reset).await
 }
 
-fn print_next_steps(Recovered { aside, others }: &Recovered) {
+fn print_changes(Recovered { aside, others }: &Recovered) {
     if let Some(aside) = aside {
         println!("Its old data is in {}; delete it once the cluster is healthy.", aside.display());
     }
-    print!("{others}");
-    if !others.is_copy() {
-        println!(
-            "If you revoked a CA, key or token while this master was not running in the cluster, revoke it again."
-        );
-        println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
-        println!("A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.");
+    others.iter().for_each(|line| println!("{line}"));
+}
+
+/// Promotes a copy through its API if that is ready, and otherwise while it is stopped. Returns whether it was ready.
+async fn promote(master: &LocalMaster) -> Result<bool> {
+    let (server, cluster) = (master.server(), ClusterAccess::at(&master.data_dir));
+    let is_stopped = copy::is_copy(&server) && !status::is_ready(&cluster).await;
+    if is_stopped {
+        master.while_stopped(move || masters::promote(&server)).await?;
+    } else {
+        let kubeconfig = || std::fs::read(cluster.path()).ok();
+        let before = kubeconfig();
+        let restarts = copy::is_test_copy(&server);
+        settings::promote(&cluster).await?;
+        let restarted = async {
+            while restarts && (kubeconfig() == before || !status::is_ready(&ClusterAccess::at(&master.data_dir)).await)
+            {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        };
+        let restarted = tokio::time::timeout(RESTART_TIMEOUT, restarted).await;
+        restarted.context("the copy is promoted, but is not ready at its usual port: run `xebec status`")?;
     }
+    println!("This cluster is not a copy any more. Keep the masters of the original switched off.");
+    Ok(!is_stopped)
 }
 
 async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<Token>) -> Result<()> {
     let server = existing(master)?;
-    let url = url.or_else(|| masters::successor(&server)).context(
+    let url = url.or_else(|| MasterDirectory::read(&server).successor().map(str::to_owned)).context(
         "this master was not notified of a restore or reset: specify a master of the cluster with --join https://MASTER:6443",
     )?;
     let token = match token {

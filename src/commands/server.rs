@@ -10,6 +10,7 @@ mod journal;
 mod lifetime;
 mod own_node;
 mod pre_shared;
+mod store;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -31,9 +32,9 @@ use machine::process::{self, StopSignals, notify_ready, notify_stopping};
 use machine::service::Service;
 use masters::keys::Keys;
 use masters::kubernetes_version::Follower;
-use masters::{EmbeddedStore, backups, data_dir, settings};
+use masters::{Begun, EmbeddedStore, backups, copy, data_dir, settings};
 use pki::{Pki, StoreTls};
-use raft_store::Store;
+use raft_store::{Bootstrap, Store};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +44,7 @@ use crate::cli::security::Security;
 use crate::logging;
 use config::{control_plane_config, follower, security_for};
 use lifetime::Lifetime;
+use store::Opened;
 
 /// The master's names and addresses, with the defaults detected for those that the flags do not set.
 struct ResolvedConfig {
@@ -63,17 +65,19 @@ struct ResolvedConfig {
     bucket: Option<backups::Bucket>,
     /// The security settings as the newest Kubernetes version reads them.
     security: Security,
+    /// Whether the master has started as a test copy, with another port than `--https-port`.
+    is_test_copy: bool,
 }
 
 /// The reason why a running master stops without an error.
 enum End {
     Signal,
-    /// The master must restart, because its address, the cluster's features or a CA of the masters have changed. None can be changed in a running master,
+    /// The master must restart, because its address or port, the cluster's features or a CA of the masters have changed. None can be changed in a running master,
     /// because too many components use them.
     Restart,
 }
 
-pub async fn run(args: ServerArgs) -> Result<()> {
+pub async fn run(mut args: ServerArgs) -> Result<()> {
     logging::init(&args.log)?;
     if !args.disable_agent && !machine::is_root() {
         bail!("running containers needs root: run as root, or with --disable-agent as a master without a node");
@@ -93,7 +97,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
             () = signals.received() => return Ok(()),
         }
     }
-    let _used = data_dir::open(&args.data_dir, "server")?;
+    let used = data_dir::open(&args.data_dir, "server")?;
     let server = args.data_dir.join("server");
     if args.cluster_reset {
         return masters::reset(&server).await;
@@ -115,7 +119,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     if let Some(warning) = address::warning(&addresses, own_address) {
         tracing::warn!("{warning}");
     }
-    let resolved = ResolvedConfig {
+    let mut resolved = ResolvedConfig {
         node_name: name,
         own_address,
         is_address_fixed: addresses.own.is_some(),
@@ -126,8 +130,27 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         fenced: masters::Fenced::default(),
         bucket,
         security,
+        is_test_copy: false,
     };
-    match serve(&args, &resolved, &server, &disk, &mut signals).await? {
+    let begun = tokio::select! {
+        begun = store::begin(&args, &resolved) => begun?,
+        () = signals.received() => return Ok(()),
+    };
+    let bootstrap = match begun {
+        Begun::Open(bootstrap) => bootstrap,
+        Begun::Waiting(reason) => {
+            drop(used);
+            return tokio::select! {
+                () = masters::await_purpose(&reason, &resolved.health) => Err(process::restart()),
+                () = signals.received() => Ok(()),
+            };
+        }
+    };
+    resolved.is_test_copy = copy::is_test_copy(&server);
+    if resolved.is_test_copy {
+        args.https_port = copy::api_port(args.https_port);
+    }
+    match serve(&args, &resolved, &server, bootstrap, &disk, &mut signals).await? {
         End::Signal => Ok(()),
         End::Restart => Err(process::restart()),
     }
@@ -170,12 +193,13 @@ async fn serve(
     args: &ServerArgs,
     resolved: &ResolvedConfig,
     server: &Path,
+    bootstrap: Bootstrap,
     disk: &DataDisk,
     signals: &mut StopSignals,
 ) -> Result<End> {
     let mut moved = pin!(address::changed(args, resolved));
     let opened = tokio::select! {
-        opened = open(args, resolved, server) => opened?,
+        opened = store::open(args, resolved, server, bootstrap) => opened?,
         () = signals.received() => return Ok(End::Signal),
     };
     disk.record();
@@ -211,6 +235,7 @@ async fn serve(
         () = &mut moved => Ok(End::Restart),
         () = follower.restart_due() => Ok(End::Restart),
         () = keys.restart_due() => Ok(End::Restart),
+        () = copy::promoted(server), if resolved.is_test_copy => Ok(End::Restart),
     };
     tracing::info!("stopping; a second signal stops at once");
     if !matches!(outcome, Ok(End::Restart)) {
@@ -239,43 +264,6 @@ async fn serve(
     }
 }
 
-/// The master's running store member, together with the certificates and cluster settings that it was opened with.
-struct Opened {
-    store: Store,
-    pki: Pki,
-    tls: StoreTls,
-    settings: ClusterSettings,
-}
-
-/// Joins the cluster if the flags request that, and opens this master's member of the store.
-async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Result<Opened> {
-    let member = masters::Member {
-        name: &resolved.node_name,
-        advertise_address: resolved.own_address,
-        peer_port: args.store_peer_port,
-        client_port: args.store_client_port,
-        quota_bytes: args.quota.bytes(),
-        timers: args.timers.fixed()?,
-        fenced: &resolved.fenced,
-        health: &resolved.health,
-    };
-    if masters::is_rejoin_requested(server) || (args.join.is_some() && !data_dir::has_store(server)) {
-        // The API listens only once this master has a vote. If a second master failed then, the first would lose its quorum.
-        let api = address::listen(args, resolved.own_address);
-        std::net::TcpListener::bind(api).with_context(|| format!("--https-port: cannot listen on {api}"))?;
-    }
-    let options = args.master_options();
-    let bootstrap = masters::begin(&options, server, &member).await?;
-    let settings = args.expected_settings()?;
-    settings::check_address(&options, &settings, resolved.own_address)?;
-    let expected = watch::channel(settings.clone()).1;
-    let config = control_plane_config(args, resolved, &resolved.security, &expected, 0, settings.features());
-    let pki = control_plane::certificates(&config)?;
-    let tls = pki.store_tls()?;
-    let store = masters::open(server, &member, &tls, bootstrap).await?;
-    Ok(Opened { store, pki, tls, settings })
-}
-
 /// The running parts of a server other than its store: the control plane, the agent and the background tasks.
 struct Running {
     control_plane: ControlPlane,
@@ -291,7 +279,7 @@ struct Running {
     keys: Keys,
 }
 
-/// Returns `None` if the master must restart first, to load the cluster's CAs.
+/// Returns `None` if the master must restart first, to load the cluster's CAs or to change its port.
 async fn start(
     args: &ServerArgs,
     resolved: &ResolvedConfig,
@@ -309,6 +297,9 @@ async fn start(
         return Ok(None);
     }
     let record = settings::decide(&store, &args.master_options(), name, opened.settings).await?;
+    if copy::is_test_copy(server) != resolved.is_test_copy {
+        return Ok(None);
+    }
     let caught_up = CaughtUp { store, pki, front, keys, record };
     start_serving(args, resolved, server, caught_up, lifetime).await.map(Some)
 }
@@ -535,6 +526,7 @@ fn keep_heartbeat(store: Store, resolved: &ResolvedConfig, api: SocketAddr, stop
 async fn catch_up(resolved: &ResolvedConfig, store: &Store, server: &Path, pki: &Pki) -> Result<Keys> {
     let (name, health) = (&resolved.node_name, &resolved.health);
     masters::quorum::wait(store, health).await;
+    masters::complete_restore(server)?;
     masters::clear_obsolete_alarms(store).await;
     masters::check_versions(store, name).await?;
     Keys::open(store.clone(), server.to_owned(), pki.clone(), health).await

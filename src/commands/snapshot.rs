@@ -73,7 +73,7 @@ async fn save(given: SaveArgs, name_file: fn(&Path)) -> Result<()> {
         && let master = LocalMaster::find(given.data_dir.as_deref())?
         && let Some(bucket) = master.bucket(&given.s3)?
     {
-        if copy::is_copy(&master.server()) && !given.s3.names_storage() {
+        if copy::is_test_copy(&master.server()) || (copy::is_copy(&master.server()) && !given.s3.names_storage()) {
             eprintln!("warning: {}", copy::NO_UPLOAD);
             return Ok(());
         }

@@ -98,7 +98,7 @@ with_openrc() {
 
     step "The token restores a snapshot, and the service is stopped and started for that"
     inside /opt/bin/xebec snapshot save /snapshot
-    prints 'This master is ready' inside /opt/bin/xebec cluster restore /snapshot --token "$token"
+    prints 'This master is ready' inside /opt/bin/xebec cluster restore /snapshot --replace --token "$token"
 
     step "Nothing is left after the removal"
     inside /opt/bin/xebec uninstall --purge </dev/null

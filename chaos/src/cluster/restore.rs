@@ -24,7 +24,7 @@ impl Cluster {
             member.kill().await?;
         }
         let name = snapshot.display().to_string();
-        self.recover(master, &["restore", &name]).await?;
+        self.recover(master, &["restore", &name, "--replace"]).await?;
         self.rejoin_all(master).await?;
         Ok(std::fs::remove_file(snapshot)?)
     }
@@ -88,7 +88,7 @@ impl Cluster {
             let mut command = self.network.command(host, program);
             command.args(["cluster", name]);
             if name == "restore" {
-                command.arg(self.server_token_flag()?).arg(snapshot);
+                command.arg(self.server_token_flag()?).arg(snapshot).arg("--test-copy");
             }
             output_async(command.arg("--data-dir").arg(copy.data())).await?;
         }

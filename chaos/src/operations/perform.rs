@@ -80,7 +80,7 @@ impl Operator {
     async fn restore(&mut self, master: usize) -> Result<()> {
         let backup = self.backup.clone().context("no snapshot")?;
         let file = backup.file.display().to_string();
-        self.go_back(master, &["restore", &file], &backup.writes).await
+        self.go_back(master, &["restore", &file, "--replace"], &backup.writes).await
     }
 
     async fn restore_to_time(&mut self, master: usize) -> Result<()> {
@@ -93,7 +93,7 @@ impl Operator {
         self.xebec(master, "secrets-encrypt rotate-keys").await?;
         self.await_backup(master).await?;
         let folder = self.cluster.backup_flag()?;
-        self.go_back(master, &["restore", &moment, &folder], &Checkpoint { before, last_possible }).await
+        self.go_back(master, &["restore", &moment, &folder, "--replace"], &Checkpoint { before, last_possible }).await
     }
 
     /// Waits until the continuous backup covers the current time.
@@ -110,10 +110,14 @@ impl Operator {
 
     async fn go_back(&mut self, master: usize, command: &[&str], writes: &Checkpoint) -> Result<()> {
         let cluster = &mut self.cluster;
-        cluster.members[master].stop(SETTLE_LIMIT).await?;
+        // A master that is not installed as a service replaces only a cluster without a quorum.
+        for member in &mut cluster.members {
+            member.stop(SETTLE_LIMIT).await?;
+        }
         let first_new = self.writer.ledger().last();
         cluster.recover(master, command).await?;
         for other in cluster.serving().filter(|other| *other != master) {
+            cluster.start_member(other)?;
             let stopped = tokio::time::timeout(SETTLE_LIMIT, cluster.members[other].ended()).await;
             stopped.context("a former master keeps running beside the restored one")??;
         }
@@ -137,7 +141,7 @@ impl Operator {
         let witness = cluster.members[cluster.serving().end].data().join("witness");
         let witness = witness.display().to_string();
         cluster.set_master_arguments(master, None);
-        cluster.recover(master, &["restore", &witness, &token]).await?;
+        cluster.recover(master, &["restore", &witness, &token, "--replace"]).await?;
         cluster.rejoin_all(master).await
     }
 

@@ -46,7 +46,7 @@ snapshot() {
 restore() { # restore ADDRESS
     mkdir -p fetched
     scp -q -o ConnectTimeout=10 "$1:saved.*" fetched
-    xebec cluster restore fetched/saved.snapshot --token "$(cat fetched/saved.token)"
+    xebec cluster restore fetched/saved.snapshot --replace --token "$(cat fetched/saved.token)"
 }
 
 upgrade() { # upgrade BUILD FLAG...

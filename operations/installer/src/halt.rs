@@ -14,7 +14,7 @@ pub async fn run(data_dir: &Path, purge: bool) -> Result<()> {
     } else if purge {
         // A purge that cannot happen asks no question.
         drop(data_dir::seize(data_dir)?);
-        crate::purge::confirm(data_dir, masters::has_recorded_peers(&data_dir.join("server")))?;
+        crate::purge::confirm(data_dir, !masters::MasterDirectory::read(&data_dir.join("server")).peers().is_empty())?;
     }
     without_asking(data_dir, purge).await
 }

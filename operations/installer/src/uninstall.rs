@@ -114,7 +114,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
 async fn confirm_and_leave(service: Service, data_dir: &Path) -> Result<()> {
     let init = service.init();
     if service != Service::SERVER || init.pid().is_none() {
-        let has_peers = masters::has_recorded_peers(&data_dir.join("server"));
+        let has_peers = !masters::MasterDirectory::read(&data_dir.join("server")).peers().is_empty();
         if has_peers {
             eprintln!(
                 "warning: this master is stopped, so it cannot leave its cluster. If it is still a member, run `xebec member remove \

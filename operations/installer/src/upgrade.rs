@@ -11,7 +11,7 @@ mod notes;
 mod preflight;
 mod remote;
 mod rollback;
-mod rotation;
+mod way_back;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -150,7 +150,7 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
     changes.iter().try_for_each(Change::check_step)?;
     let has_obstacles = preflight::report(cluster, &changes).await?;
     for change in &changes {
-        rotation::check(change, args, None).await?;
+        way_back::check(change, args, None).await?;
     }
     ensure!(!has_obstacles || args.force, "remove the obstacles that are listed above, or add --force");
     let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);

@@ -95,6 +95,15 @@ pub struct Tasks {
     pub flush: BoxFuture<'static, ()>,
 }
 
+/// Returns the directory for the snapshots of the master in `server`. A test copy ignores the `configured` one, which it may share with its
+/// original.
+pub fn snapshot_dir(server: &Path, configured: Option<PathBuf>) -> PathBuf {
+    match configured {
+        Some(directory) if !crate::copy::is_test_copy(server) => directory,
+        _ => server.join("snapshots"),
+    }
+}
+
 /// Sets up scheduled snapshots, and returns their report and the tasks that keep it current. Returns `None` if snapshots are turned off.
 pub fn schedule(
     options: ScheduleOptions,
@@ -104,7 +113,7 @@ pub fn schedule(
     health: &Health,
 ) -> Option<(watch::Receiver<Report>, Tasks)> {
     let folder = Folder {
-        path: options.directory.unwrap_or_else(|| server.join("snapshots")),
+        path: snapshot_dir(server, options.directory),
         prefix: format!("{name}-{:x}-", store.status().cluster_id),
         retention: options.retention,
     };

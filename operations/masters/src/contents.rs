@@ -21,7 +21,7 @@ pub struct Contents {
 impl Contents {
     /// Unpacks the snapshot into `scratch`, which the caller removes. Without the server token, Secrets are left out.
     pub fn read(snapshot: &Path, token: Option<&str>, scratch: &Path) -> Result<Self> {
-        let store = scratch.join(reset::STORE);
+        let store = scratch.join(crate::directory::STORE);
         raft_store::restore(snapshot, &reset::only_member(&store))
             .map_err(|error| anyhow!(health::describe(&error)))?;
         let member = StoppedMember::open(&store)?;

@@ -1,5 +1,5 @@
-//! Isolates a cluster that was restored as a copy of another cluster. The copy has the original's CA, so the original's machines would
-//! accept its requests. The addresses of those machines are therefore removed from the copy's objects before its API starts (ADR 0098).
+//! Isolates a cluster that was restored as a copy of another cluster (ADR 0098). The copy has the original's CA, so the original's machines
+//! would trust it. It therefore serves at a port that they do not use, and forgets their addresses before its API starts.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +8,12 @@ use file_util::atomic_file;
 use raft_store::{DeleteRangeRequest, KeyRange, RangeRequest, Store};
 use serde_json::Value;
 
+use crate::directory::{COPY, CopyMarker};
 use crate::heartbeat;
 use crate::json_key::{self, KeyError};
 
-/// The name of the marker file that exists in `DATA_DIR/server` while the cluster is a restored copy of another cluster. Commands that do
-/// not read the store use this file to recognize such a copy.
-pub(crate) const FILE: &str = "copy";
+/// The distance between `--https-port` and the port of a test copy's API.
+const PORT_OFFSET: u16 = 20_000;
 
 /// The message that explains why a cluster that was restored as a copy of another cluster uploads no snapshots.
 pub const NO_UPLOAD: &str = "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
@@ -30,7 +30,27 @@ const ADDRESS_FIELDS: [(&str, &str, &str); 3] = [
 
 /// Returns whether the master in `server` belongs to a cluster that was restored as a copy of another.
 pub fn is_copy(server: &Path) -> bool {
-    server.join(FILE).exists()
+    server.join(COPY).exists()
+}
+
+/// Returns whether the operator has asked for that copy. Earlier versions made copies unasked, and those may be serving nodes and clients.
+pub fn is_test_copy(server: &Path) -> bool {
+    CopyMarker::is_test(&CopyMarker::read(server))
+}
+
+/// Waits until the test copy in `server` has been promoted.
+pub async fn promoted(server: &Path) {
+    while is_test_copy(server) {
+        health::tick(std::time::Duration::from_millis(500)).await;
+    }
+}
+
+/// Returns the port at which a test copy serves its API in place of `--https-port`.
+pub fn api_port(https_port: u16) -> u16 {
+    match https_port {
+        0 => 0,
+        port => port.checked_add(PORT_OFFSET).unwrap_or_else(|| port - PORT_OFFSET),
+    }
 }
 
 /// Returns the `Isolation` that keeps a restored copy of a cluster from calling the original cluster. It is in effect until the copy is
@@ -39,13 +59,16 @@ pub fn isolation(server: PathBuf) -> Isolation {
     Isolation::when(move || is_copy(&server))
 }
 
-pub(crate) fn mark(server: &Path, copy: bool) -> Result<(), atomic_file::Error> {
-    match (is_copy(server), copy) {
-        (false, true) => atomic_file::write_private(&server.join(FILE), "")?,
-        (true, false) => atomic_file::remove(&server.join(FILE))?,
-        _ => {}
-    }
-    Ok(())
+/// Makes the marker say what the cluster's settings do.
+pub(crate) fn mark(server: &Path, record: &crate::settings::Record) -> Result<(), atomic_file::Error> {
+    let wanted = match record.original.clone() {
+        None => return atomic_file::remove(&server.join(COPY)),
+        Some(original) if original.is_test => CopyMarker::Test(original.peer_urls),
+        // During a rollback, version 0.7 drops the settings' field.
+        Some(_) if is_copy(server) => return Ok(()),
+        Some(_) => CopyMarker::Inferred,
+    };
+    if CopyMarker::read(server).present() == Some(&wanted) { Ok(()) } else { wanted.write(server) }
 }
 
 /// Removes from the store of a copied cluster the addresses of the original cluster's nodes, load balancers and masters. Nothing else may

@@ -7,44 +7,17 @@ mod notice;
 mod notify;
 mod peer_port;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use file_util::atomic_file;
 use tokio::sync::watch;
 
-use crate::json_file;
-use notice::{Key, Notice};
+use crate::directory::{LEFT_OUT, Reason, Rejection};
+use notice::Key;
+pub(crate) use notice::Notice;
 pub use notify::notify_of_reset;
 pub use peer_port::PeerPort;
-
-/// The name of the file in `DATA_DIR/server` that a master has if a restore or reset has left it out of the cluster. The file stores the
-/// signed notice of that restore or reset, which made the master stop.
-pub const FILE: &str = "left-out.json";
-
-/// The error for a master that was not included in a restore or reset of its cluster. The cluster that replaced it serves its API at `api`.
-#[derive(Debug, thiserror::Error)]
-pub enum LeftOut {
-    #[error(
-        "the cluster was restored or reset without this master, and now runs at {api}. This master's data are outdated, so it does \
-         not serve. To make it a master again, run `{}` on this machine",
-        super::rejoin::command(.server)
-    )]
-    Outdated { api: String, server: PathBuf },
-    #[error(
-        "the cluster was restored or reset already, and runs at {api}: run `{}` here. If that cluster is lost too, delete {} and try again",
-        super::rejoin::command(.server),
-        .server.join(FILE).display()
-    )]
-    SecondReset { api: String, server: PathBuf },
-    #[error(
-        "cannot read {}, which says that the cluster was restored or reset without this master ({cause}): run `{} --join \
-         https://MASTER:6443` here. If that cluster is lost too, delete the file",
-        .server.join(FILE).display(),
-        super::rejoin::command(.server)
-    )]
-    Unreadable { cause: String, server: PathBuf },
-}
 
 /// Tracks whether a restore or reset has left this master out of the cluster. Clones share the state.
 #[derive(Clone, Default)]
@@ -70,19 +43,18 @@ enum Response {
 }
 
 impl Fenced {
-    /// Starts accepting fencing notices for the cluster with the id `cluster`. A fencing notice tells a master that a restore or reset has
-    /// replaced its cluster, so that the master must stop. Fails if this master has already received such a notice for that cluster.
-    pub fn admit(&self, server: &Path, cluster: u64) -> Result<(), LeftOut> {
+    /// Starts accepting fencing notices for the cluster with the id `cluster`.
+    pub fn admit(&self, cluster: u64) {
         self.cluster.get_or_init(|| cluster);
-        shown(server, cluster)?.map_or(Ok(()), |notice| Err(outdated(server, &notice)))
     }
 
     /// Waits until a fencing notice stops this master, and returns the error to exit with.
-    pub async fn wait(&self, server: &Path) -> LeftOut {
+    pub async fn wait(&self, server: &Path) -> Rejection {
         let mut notices = self.notice.subscribe();
         let notice = notices.wait_for(Option::is_some).await.ok();
         let notice = notice.and_then(|notice| notice.clone());
-        outdated(server, &notice.expect("`self` holds the sender"))
+        let api = notice.expect("`self` holds the sender").api;
+        Rejection { server: server.to_owned(), reason: Reason::LeftOut { api } }
     }
 
     /// Handles a signed notice that a cluster was reset. If the signature is valid and the notice applies to the cluster that this master
@@ -98,39 +70,11 @@ impl Fenced {
         if !notice.ends(*cluster) {
             return if crate::copy::is_copy(server) { Response::Copy } else { Response::OtherCluster };
         }
-        let saved = atomic_file::write_private(&server.join(FILE), notice.to_json());
+        let saved = atomic_file::write_private(&server.join(LEFT_OUT), notice.to_json());
         self.notice.send_replace(Some(notice));
         // With a full disk it stops all the same, and is notified again after its next start.
         saved.map_or(Response::TryAgain, |()| Response::Stopped)
     }
-}
-
-fn read(server: &Path) -> Result<Option<Notice>, LeftOut> {
-    let unreadable =
-        |error: anyhow::Error| LeftOut::Unreadable { cause: error.root_cause().to_string(), server: server.to_owned() };
-    json_file::read(&server.join(FILE), "rejoin").map_err(unreadable)
-}
-
-/// Returns the stored notice that says that a reset or restore has replaced the cluster with the id `cluster`, if this master has received
-/// one.
-fn shown(server: &Path, cluster: u64) -> Result<Option<Notice>, LeftOut> {
-    Ok(read(server)?.filter(|notice| notice.ends(cluster)))
-}
-
-/// Returns the API URL of the master whose fencing notice stopped this master, or `None` if no such notice can be read.
-pub fn successor(server: &Path) -> Option<String> {
-    read(server).ok()?.map(|notice| notice.api)
-}
-
-/// Rejects a reset if this master has a fencing notice that says that `cluster` was already replaced by a restore or reset. A second reset
-/// would create a second cluster.
-pub fn refuse_reset(server: &Path, cluster: u64) -> Result<(), LeftOut> {
-    shown(server, cluster)?
-        .map_or(Ok(()), |notice| Err(LeftOut::SecondReset { api: notice.api, server: server.to_owned() }))
-}
-
-fn outdated(server: &Path, notice: &Notice) -> LeftOut {
-    LeftOut::Outdated { api: notice.api.clone(), server: server.to_owned() }
 }
 
 #[cfg(test)]
@@ -143,13 +87,6 @@ mod tests {
         let server = tempfile::tempdir().unwrap();
         atomic_file::write_private(&server.path().join(notice::KEY_FILE), key).unwrap();
         server
-    }
-
-    #[test]
-    fn damaged_notice_still_keeps_the_master_from_serving_and_from_a_reset() {
-        let server = master("key");
-        std::fs::write(server.path().join(FILE), "{").unwrap();
-        assert!(Fenced::default().admit(server.path(), 1).is_err() && refuse_reset(server.path(), 1).is_err());
     }
 
     #[test]
@@ -181,14 +118,11 @@ mod tests {
             let (directory, left_out) = (master("key"), Fenced::default());
             let server = directory.path();
             assert_eq!(left_out.receive(server, &signed), Response::TryAgain);
-            left_out.admit(server, cluster).unwrap();
+            left_out.admit(cluster);
             assert_eq!(left_out.receive(server, &signed), expect);
             let stops = expect == Response::Stopped;
             assert_eq!(left_out.wait(server).now_or_never().is_some(), stops);
-            assert_eq!(Fenced::default().admit(server, cluster).is_err(), stops);
-            assert_eq!(refuse_reset(server, cluster).is_err(), stops);
-            // It has rejoined.
-            Fenced::default().admit(server, 3).unwrap();
+            assert_eq!(crate::MasterDirectory::read(server).successor().is_some(), stops);
         }
     }
 }

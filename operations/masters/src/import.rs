@@ -11,11 +11,12 @@ use file_util::atomic_file::write_private;
 use jiff::Timestamp;
 use raft_store::{EventKind, KeyValue};
 
+use super::reset::only_member;
 use super::reset::record::next_revision;
-use super::reset::{STORE, only_member};
 use super::settings;
 use super::staging::Staging;
 use crate::data_dir;
+use crate::directory::STORE;
 
 /// A callback that stores a key with its unencrypted value.
 pub type Put<'a> = dyn FnMut((Bytes, Bytes)) -> Result<()> + 'a;

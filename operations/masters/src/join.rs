@@ -1,30 +1,25 @@
-//! How a server bootstraps: from its existing data directory, as the first master of a new cluster, or by joining a cluster.
+//! How a master joins a cluster.
 //!
 //! A joining master verifies the cluster against the hash in its token before it sends any secret. It receives the masters' keys, encrypted
 //! with the token's secret, and becomes a member of the store. An interrupted join is repeated from the beginning.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/phases/join`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use file_util::atomic_file::write_private;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};
 
 use super::join_client::{MASTER, ask};
+use super::keys;
 use super::member::{Member, peer_url};
-use super::reset::restore;
-use super::{keys, peers, rejoin, staging};
 use crate::Options;
+use crate::directory::{JOINED, Joined, LEFT_OUT};
 use crate::join_token::{JoinToken, Token};
 use crate::known_tokens::Known;
 use crate::kubernetes_version::JOINING_VERSION;
-use crate::settings::LastStart;
-
-/// The name of the file in `DATA_DIR/server` that a master has after joining a cluster. The file lists the other members of the store. The
-/// master's store member asks them for its own member identity.
-pub const FILE: &str = "joined.json";
 
 /// The request in which a joining master describes itself.
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,111 +60,9 @@ pub struct JoinResponse {
     pub warning: Option<String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Joined {
-    /// Whether the joining master has written all the files, such as CAs and keys, that it received from the cluster.
-    complete: bool,
-    members: Vec<(String, String)>,
-}
-
-/// Decides how this server bootstraps, joins the cluster if necessary, and returns the bootstrap mode of its store member.
-pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Result<Bootstrap> {
-    staging::finish(server)?;
-    if let Some(joined) = rejoin::carry_out(options, server, member).await? {
-        return Ok(joined.bootstrap());
-    }
-    let token = Token::from_flag(options.token.as_deref()).context("--token")?;
-    if let Some(Token::Generated(token)) = &token {
-        check_cluster(server, token)?;
-    }
-
-    let has_store = crate::data_dir::has_store(server);
-    match decide(options, server, token.clone(), has_store)? {
-        Start::Open(Bootstrap::Alone) if !has_store => Ok(Bootstrap::Alone),
-        Start::Open(bootstrap) => {
-            let (server, own) = (server.to_owned(), member.to_store_member());
-            tokio::task::spawn_blocking(move || prepare_store(&server, own, token.as_ref())).await??;
-            Ok(bootstrap)
-        }
-        Start::Join(first, token) => {
-            LastStart::Joined.write(server)?;
-            let joined = join(options, &first, &token, server, server, member).await?;
-            keys::Decision::complete(server)?;
-            Ok(joined.bootstrap())
-        }
-    }
-}
-
-/// Makes the key files whole, and completes a restore.
-fn prepare_store(server: &Path, own: raft_store::Member, token: Option<&Token>) -> Result<()> {
-    let restored = restore::open_pending(server)?;
-    keys::prepare_start(server, restored.as_ref(), token)?;
-    restored.map_or(Ok(()), |restored| restore::complete(server, restored, own))
-}
-
-/// What a master does when it starts: open its own store, or first join an existing cluster.
-pub(crate) enum Start {
-    Open(Bootstrap),
-    /// This master must join an existing cluster. The values are the URL of one of that cluster's masters, and the token.
-    Join(String, Token),
-}
-
-/// Decides whether this master must join a cluster, from its flags and from the files in the directory `server`. It changes nothing.
-pub(crate) fn decide(options: &Options, server: &Path, token: Option<Token>, has_store: bool) -> Result<Start> {
-    let bootstrap = match (has_store, &options.join, Joined::read(server)?) {
-        (true, _, Some(joined)) => joined.bootstrap(),
-        (true, _, None) => Bootstrap::Alone,
-        (false, Some(_), Some(joined)) if joined.complete && token.is_none() => joined.bootstrap(),
-        (false, Some(first), _) => {
-            let token = token
-                .context("--join needs --token: create one with `xebec token create --role server` on a master")?;
-            return Ok(Start::Join(first.clone(), token));
-        }
-        (false, None, Some(joined)) if joined.complete => joined.bootstrap(),
-        (false, None, Some(_)) => {
-            bail!("this master's join was interrupted: pass --join and --token again, or remove {}", server.display())
-        }
-        (false, None, None) => {
-            peers::refuse_second_cluster(server)?;
-            if let Some(Token::Generated(_)) = token {
-                bail!("--token needs --join: add --join https://MASTER:6443");
-            }
-            Bootstrap::Alone
-        }
-    };
-    Ok(Start::Open(bootstrap))
-}
-
 pub(crate) fn check_peer_port(port: u16) -> Result<()> {
     ensure!(port != 0, "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it");
     Ok(())
-}
-
-impl Joined {
-    fn path(server: &Path) -> PathBuf {
-        server.join(FILE)
-    }
-
-    fn read(server: &Path) -> Result<Option<Self>> {
-        let path = Self::path(server);
-        match std::fs::read(&path) {
-            Ok(bytes) => {
-                serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is damaged", path.display()))
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
-        }
-    }
-
-    fn write(&self, server: &Path) -> Result<()> {
-        let path = Self::path(server);
-        let text = serde_json::to_vec(self).expect("texts are JSON");
-        Ok(write_private(&path, &text)?)
-    }
-
-    fn bootstrap(self) -> Bootstrap {
-        Bootstrap::Existing { members: self.members }
-    }
 }
 
 /// Rejects a data directory that belongs to a different cluster than the token does, and leaves it unchanged.
@@ -198,7 +91,7 @@ pub async fn join(
     server: &Path,
     folder: &Path,
     member: &Member<'_>,
-) -> Result<Joined> {
+) -> Result<Bootstrap> {
     check_peer_port(member.peer_port)?;
     let first = first.trim_end_matches('/');
     let url = peer_url(member.advertise_address, member.peer_port);
@@ -211,16 +104,16 @@ pub async fn join(
     let keys =
         keys::for_join(server, &encrypted, &token).with_context(|| format!("cannot use the response of {first}"))?;
     let mut joined = Joined { complete: false, members: response.members };
-    joined.write(folder)?;
+    write_private(&folder.join(JOINED), serde_json::to_vec(&joined)?)?;
     // Revisions can be compared only with those of a successor of this master's cluster.
-    if server.join(crate::fencing::FILE).exists() {
+    if server.join(LEFT_OUT).exists() {
         Known::keep_if_valid(server, &keys)?;
     } else {
         Known::forget(server)?;
     }
     keys.commit(server, folder)?;
     joined.complete = true;
-    joined.write(folder)?;
+    write_private(&folder.join(JOINED), serde_json::to_vec(&joined)?)?;
     tracing::info!(cluster = first, "joining as an additional master");
-    Ok(joined)
+    Ok(Bootstrap::Existing { members: joined.members })
 }

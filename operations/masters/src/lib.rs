@@ -10,8 +10,8 @@
 //! files, encrypted with the server token, and every rotation replaces them there (`keys`, ADR 0162).
 //!
 //! Each master keeps a heartbeat key under a lease (`heartbeat`). From these keys, the leader writes the endpoints of the Service
-//! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former masters. A
-//! `witness` is a store member that has none of the shared files.
+//! `default/kubernetes`. `directory` decides what a start or a command does to a master's files (ADR 0063). A restore or `reset` gives
+//! the store a new cluster id, and `fencing` stops the former masters. A `witness` is a store member that has none of the shared files.
 
 mod admission;
 mod alarms;
@@ -25,6 +25,7 @@ mod crash_loop;
 pub mod data_dir;
 mod deleted_tokens;
 pub mod diff;
+mod directory;
 mod disk;
 mod early_compaction;
 mod embedded_store;
@@ -58,6 +59,7 @@ mod reset;
 mod retired;
 pub mod settings;
 mod staging;
+mod start;
 mod unstarted;
 pub mod version;
 mod versions;
@@ -68,21 +70,21 @@ pub use ca_expiry::monitor as monitor_ca_expiry;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use contents::Contents;
 pub use crash_loop::CrashLoopBackoff;
+pub use directory::{MasterDirectory, Purpose, Rejection, purpose_commands};
 pub use disk::monitor as monitor_disk;
 pub use embedded_store::EmbeddedStore;
 pub use endpoint::Masters;
-pub use fencing::{Fenced, notify_of_reset, successor};
+pub use fencing::{Fenced, notify_of_reset};
 pub use heartbeat::{keep_heartbeat, keep_watching as watch_heartbeats};
 pub use import::{Put, import};
-pub use join::begin;
 pub use journal::JournalHost;
 pub use leadership::watch_leadership;
 pub use member::{Member, Timers, cannot_start, ended, failed_start, open, reset, socket_address, warn_about_two};
 pub use options::Options;
-pub use peers::has_recorded_peers;
-pub use rejoin::{is_requested as is_rejoin_requested, request as request_rejoin};
-pub use reset::restore::Restore;
-pub use reset::{Assurance, Recovered, others_have_quorum, reset as reset_store};
+pub use rejoin::request as request_rejoin;
+pub use reset::restore::{Intent, Restore};
+pub use reset::{Assurance, Recovered, others_have_quorum, promote, reset as reset_store};
+pub use start::{Begun, await_purpose, begin, complete_restore};
 pub use versions::check_versions;
 
 /// The path under which masters join, are listed and removed.

@@ -13,7 +13,7 @@ use pki::StoreTls;
 use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
 
 use super::fencing::{Fenced, PeerPort};
-use super::{peers, rejoin};
+use crate::directory::{MasterDirectory, STORE, command_line};
 
 /// The time after which a store that is still opening fails a health check.
 const SLOW_OPEN: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const SLOW_OPEN: Duration = Duration::from_secs(5);
 /// store checks for damage every second.
 const DAMAGE_NOTICED: Duration = Duration::from_secs(3);
 const RECOVERY_ADVICE: &str = "If no majority of the masters has good data, run `xebec cluster reset` on a master that has, or else \
-    `xebec cluster restore SNAPSHOT` (docs/disaster-recovery.md)";
+    `xebec cluster restore SNAPSHOT --replace` (docs/disaster-recovery.md)";
 /// The timeout for connecting to a member, after which the member counts as not running.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,20 +36,25 @@ pub fn socket_address(url: &str) -> Option<SocketAddr> {
 }
 
 /// Returns whether anything accepts connections at a peer URL.
-pub(crate) async fn listens(url: &str) -> bool {
+async fn listens(url: &str) -> bool {
     let address = url.rsplit_once("://").map_or(url, |(_, rest)| rest);
     let connected = tokio::net::TcpStream::connect(address.trim_end_matches('/'));
     matches!(tokio::time::timeout(PROBE_TIMEOUT, connected).await, Ok(Ok(_)))
 }
 
-/// Returns whether anything accepts connections at the member's peer URL.
-pub(crate) async fn runs(member: &raft_store::Member) -> bool {
-    for url in &member.peer_urls {
-        if listens(url).await {
-            return true;
+/// Returns the first of these peer URLs at which anything accepts connections.
+pub(crate) async fn first_listening(urls: Vec<String>) -> Option<String> {
+    for url in urls {
+        if listens(&url).await {
+            return Some(url);
         }
     }
-    false
+    None
+}
+
+/// Returns whether anything accepts connections at the member's peer URL.
+pub(crate) async fn runs(member: &raft_store::Member) -> bool {
+    first_listening(member.peer_urls.clone()).await.is_some()
 }
 
 /// Fixed values of the Raft timers, set by flags. Without these flags, the timers adapt to the round-trip time between members.
@@ -123,7 +128,7 @@ pub(super) fn peer_tls(tls: &StoreTls) -> PeerTls {
 
 /// Opens the store member in the directory `server`, with mutual TLS between members.
 pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap: Bootstrap) -> Result<Store> {
-    let mut config = Config::new(server.join("store"));
+    let mut config = Config::new(server.join(STORE));
     config.name = member.name.to_owned();
     config.bootstrap = bootstrap;
     config.quota_backend_bytes = member.quota_bytes;
@@ -141,18 +146,21 @@ pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap:
         server: server.to_owned(),
         fenced: member.fenced.clone(),
     }));
+    let directory = MasterDirectory::read(server);
     // A member that waits for a repair must learn of a reset too, because no leader will ever come.
-    if let Some(cluster) = raft_store::cluster_id_in(&config.data_dir) {
-        member.fenced.admit(server, cluster)?;
+    if let Some(cluster) = directory.store.present() {
+        member.fenced.admit(*cluster);
     }
-    let opening = open_verifying(config, member.timers, RECOVERY_ADVICE, peers::recorded(server), member.health);
+    let opening = open_verifying(config, member.timers, RECOVERY_ADVICE, directory.peers().to_vec(), member.health);
     let store = tokio::select! {
         opened = opening => opened.map_err(|error| with_fix(server, error))?,
         error = member.fenced.wait(server) => return Err(error.into()),
     };
-    if let Err(error) = member.fenced.admit(server, store.status().cluster_id) {
-        store.shutdown().await;
-        return Err(error.into());
+    let status = store.status();
+    member.fenced.admit(status.cluster_id);
+    // After a restore, the only member has a placeholder for its name and address until it has published its own.
+    if matches!(&status.members[..], [only] if only.name == crate::reset::PLACEHOLDER) {
+        store.ready().await?;
     }
     log_new_address(&store, &member.to_store_member().peer_urls);
     Ok(store)
@@ -160,13 +168,13 @@ pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap:
 
 /// Adds advice for the master's operator to an error from opening the store.
 fn with_fix(server: &Path, error: OpenError) -> Error {
-    let identity = raft_store::identity_file(&server.join("store"));
+    let identity = raft_store::identity_file(&server.join(STORE));
     let lost_identity = |how: &str| {
         anyhow::anyhow!(
             "{} is {how}. If other masters serve, run `xebec member remove` for this one there, and then `{} --join \
              https://MASTER:6443` here. {RECOVERY_ADVICE}",
             identity.display(),
-            rejoin::command(server)
+            command_line(server, "rejoin")
         )
     };
     match &error {
@@ -202,7 +210,7 @@ pub async fn reset(server: &Path) -> Result<()> {
         .await?
         .context("--cluster-reset, which is `xebec cluster reset` without its flags")?;
     if let Some(super::Recovered { aside, others }) = recovered {
-        others.to_string().lines().for_each(|line| tracing::info!("{line}"));
+        others.iter().for_each(|line| tracing::info!("{line}"));
         aside.iter().for_each(|aside| tracing::info!(folder = %aside.display(), "kept a copy of the old data"));
     }
     tracing::info!(
@@ -262,7 +270,7 @@ pub async fn cannot_start(store: &Store) -> Error {
     {
         return anyhow::anyhow!(
             "the datastore is damaged, and an object is unreadable: {why}. No other master can repair this one: run \
-             `xebec cluster restore SNAPSHOT` with the newest snapshot (docs/disaster-recovery.md)"
+             `xebec cluster restore SNAPSHOT --replace` with the newest snapshot (docs/disaster-recovery.md)"
         );
     }
     std::future::pending().await
@@ -286,6 +294,6 @@ async fn read_objects(store: &Store) -> Result<(), raft_store::Error> {
 fn removed(server: &Path, why: &str) -> Error {
     anyhow::anyhow!(
         "{why}. To make this machine a master again, run `{} --join https://MASTER:6443` on it",
-        rejoin::command(server)
+        command_line(server, "rejoin")
     )
 }

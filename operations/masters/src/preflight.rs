@@ -6,17 +6,10 @@ use anyhow::Result;
 
 pub use applicant::{Applicant, Verdict};
 
-use crate::join::{self, Start};
+use crate::directory::{Command, MasterDirectory, Next, StartFlags};
 use crate::join_token::Token;
-use crate::{Options, rejoin, staging};
-
-/// Returns whether a master that started now would find no store in its data directory. Returns false if the current user cannot read
-/// enough to tell, and while a restore or rejoin is under way.
-pub fn lacks_store(options: &Options) -> bool {
-    let server = options.data_dir.join("server");
-    !crate::data_dir::has_store(&server)
-        && [staging::PLAN, rejoin::FILE].into_iter().all(|file| matches!(server.join(file).try_exists(), Ok(false)))
-}
+use crate::reset::Survey;
+use crate::{Options, join, keys};
 
 /// Checks that a master can start with these flags. Fails if the flags contradict each other, or do not fit the contents of the data
 /// directory.
@@ -27,14 +20,9 @@ pub fn check_start(options: &Options, peer_port: u16) -> Result<()> {
     if let Some(Token::Generated(token)) = &token {
         join::check_cluster(&server, token)?;
     }
-    // The service may have a token that this process lacks.
-    if !lacks_store(options) || (options.join.is_some() && token.is_none()) {
-        return Ok(());
-    }
-    match join::decide(options, &server, token, false)? {
-        Start::Open(_) => Ok(()),
-        Start::Join(..) => join::check_peer_port(peer_port),
-    }
+    let command = Command::Install(StartFlags { join: options.join.as_deref(), token: token.as_ref() });
+    let (plan, _) = Survey::and_plan(&MasterDirectory::read(&server), command, &keys::Bundle::default(), |_| false)?;
+    if matches!(plan.next, Next::Join(..)) { join::check_peer_port(peer_port) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
 //! Restore and reset, which both turn a stopped master's store into a new single-member cluster (docs/adr/0063).
 //!
-//! Every kind of restore and reset ends by calling [`found`], which creates the new cluster. It gives the store a new cluster id and a
-//! revision higher than all earlier ones. It also writes a record of the reset, which makes the masters that are not part of the new
-//! cluster stop. One rename commits all three changes.
+//! Each ends in [`bootstrap_cluster`]. It gives the store a new cluster id and a revision higher than all earlier ones. It also writes a
+//! record of the reset, which makes the masters that are not part of the new cluster stop. One rename commits all three changes.
 
-mod others;
+mod previous;
 mod promises;
 pub(super) mod record;
 pub(super) mod restore;
-mod succession;
 mod survey;
 
 use std::net::TcpStream;
@@ -20,21 +18,22 @@ use jiff::Timestamp;
 use raft_store::{Member, NewCluster, RestoreOptions, StoppedMember};
 use rand::Rng;
 
-use super::member::{PROBE_TIMEOUT, socket_address};
-use super::{copy, fencing, keys, peers, rejoin, staging};
-pub use others::Others;
+use crate::directory::{Command, MasterDirectory, STORE, Succession, Work};
+use crate::member::{PROBE_TIMEOUT, first_listening, socket_address};
+use crate::{keys, settings};
+pub(crate) use previous::PreviousCluster;
 use record::{Record, next_revision};
-use succession::{Facts, Former, Outcome, Past, decide};
-use survey::Survey;
+pub(crate) use survey::Survey;
 
-/// The store's directory in `DATA_DIR/server`.
-pub const STORE: &str = "store";
+/// The name of a restored store's member until its master starts.
+pub(crate) const PLACEHOLDER: &str = "default";
 
 /// The result of a restore or reset.
 pub struct Recovered {
     /// The directory that keeps the master's previous data, or `None` if there was none.
     pub aside: Option<PathBuf>,
-    pub others: Others,
+    /// A sentence for each former master, which says what happens to it.
+    pub others: Vec<String>,
 }
 
 /// What is known of a master's data before its reset.
@@ -51,59 +50,60 @@ pub struct Assurance {
 /// Returns whether the other members of this master's cluster report a quorum. It reads no store, so the master may be running. This
 /// blocks, and must run in a blocking thread of the runtime.
 pub fn others_have_quorum(server: &Path) -> Result<bool> {
-    let survey = Survey::take(server, &keys::bundle_on(server)?, peers::recorded(server).into_iter().collect())?;
-    Ok(raft_store::cluster_id_in(&server.join(STORE)).is_some_and(|cluster| survey.with_quorum.contains(&cluster)))
+    let directory = MasterDirectory::read(server);
+    let survey = Survey::take(server, &keys::bundle_on(server)?, directory.peers().iter().cloned().collect())?;
+    Ok(survey.quorums().values().any(|cluster| Some(cluster) == directory.store.present()))
 }
 
 /// Resets this master's store to a single-member cluster. Unless the operator accepts a loss, it fails if the master would refuse to start
 /// with the store's data, or if the other masters go on without it. Returns `None` if a restore has left nothing to reset. This blocks, and
 /// must run in a blocking thread of the runtime.
 pub fn reset(server: &Path, assurance: Assurance) -> Result<Option<Recovered>> {
-    staging::finish(server)?;
-    if restore::open_pending(server)?.is_some() {
-        return rejoin::cancel(server).map(|()| None);
-    }
+    const UNCHANGED: &str = "nothing was reset";
+    let directory = MasterDirectory::read_stopped(server)?;
     let store = server.join(STORE);
     if !assurance.accepts_loss {
-        StoppedMember::verify(&store).context("nothing was reset")?;
+        StoppedMember::verify(&store).context(UNCHANGED)?;
     }
-    let current = StoppedMember::open_accepting_loss(&store)?;
-    let own = current.own();
-    fencing::refuse_reset(server, current.cluster_id())?;
-    refuse_clone(&own)?;
-    let keys = keys::for_reset(server, &current).context("nothing was reset")?;
-    let past = Past {
-        store: Some(former(&current, current.cluster_id(), current.members())?),
-        snapshot: None,
-        memberships: peers::memberships(server),
-        peers: peers::recorded(server),
-        is_copy: copy::is_copy(server),
-    };
-    let mut survey = Survey::take(server, keys.bundle(), past.addresses())?;
-    survey.with_quorum.extend(assurance.had_quorum.then_some(current.cluster_id()));
-    let is_unconfirmed_reset = !assurance.was_ready && !assurance.accepts_loss;
-    let outcome = decide(&Facts { past: &past, own: &own, with_quorum: &survey.with_quorum, is_unconfirmed_reset });
-    ensure!(
-        outcome != Outcome::Refused,
-        "nothing was reset: this master was not ready, but its cluster has a quorum at {}. A reset would stop those masters, and lose \
-         their newer writes. Start this master, or run `xebec member remove` for it and `{} --join https://MASTER:6443` here. To reset \
-         anyway, run `xebec cluster reset --accept-data-loss`",
-        Vec::from_iter(survey.clusters.keys().map(String::as_str)).join(", "),
-        rejoin::command(server)
-    );
-    drop(current);
-    keys.apply(server)?;
-    let aside = staging::copy_aside(server, STORE)?;
-    rejoin::cancel(server)?;
-    let others = Others::new(&outcome, survey);
-    found(StoppedMember::open_accepting_loss(&store)?, own, &past, outcome, 0, Vec::new())?;
-    Ok(Some(Recovered { aside: Some(aside), others }))
+    let stopped = StoppedMember::open_accepting_loss(&store)?;
+    let current = PreviousCluster::of(&stopped)?;
+    let keys = keys::for_reset(server, &stopped);
+    drop(stopped);
+    // A rejection says more than lost keys do.
+    let bundle = keys.as_ref().map(|keys| keys.bundle().clone()).unwrap_or_default();
+    let command = Command::Reset { current: &current, assurance };
+    let (plan, survey) = Survey::and_plan(&directory, command, &bundle, |_| false).context(UNCHANGED)?;
+    let is_reset = plan.succession().is_some();
+    if is_reset {
+        refuse_clone(&current.own)?;
+        keys.context(UNCHANGED)?.apply(server)?;
+    }
+    let aside = Work::in_place(server, current.own).perform(&plan.steps)?;
+    Ok(is_reset.then(|| Recovered { aside, others: survey.describe(&plan, |_| false) }))
+}
+
+/// Makes a stopped copy the cluster itself. This blocks, and must run in a blocking thread of the runtime.
+pub fn promote(server: &Path) -> Result<()> {
+    let directory = MasterDirectory::read_stopped(server)?;
+    let stopped = StoppedMember::open(&server.join(STORE))?;
+    let current = PreviousCluster::of(&stopped)?;
+    let mut record = settings::Record::of(&stopped)?;
+    drop(stopped);
+    let original = record.iter().flat_map(|record| &record.original).flat_map(|original| original.peer_urls.clone());
+    let responding = tokio::runtime::Handle::current().block_on(first_listening(original.collect()));
+    let command = Command::Promote { current: &current, responding: responding.as_deref() };
+    let (plan, _) = Survey::and_plan(&directory, command, &keys::Bundle::default(), |_| false)?;
+    if let Some(record) = &mut record {
+        record.promote("root", Timestamp::now())?;
+    }
+    let member = NewMember { own: current.own, seen: 0, settings: record };
+    Work { server, staging: None, member }.perform(&plan.steps).map(drop)
 }
 
 /// Fails if masters still run that the last reset of `member` has yet to stop. They accept its notice only under the members' CA in `keys`,
 /// so that CA must not be replaced yet. This blocks, and must run in a blocking thread of the runtime.
 pub(crate) fn refuse_new_peer_ca(server: &Path, member: &StoppedMember, keys: &keys::Bundle) -> Result<()> {
-    let Record { replaces, unaware, .. } = former(member, member.cluster_id(), Vec::new())?.record.unwrap_or_default();
+    let Record { replaces, unaware, .. } = PreviousCluster::of(member)?.record.unwrap_or_default();
     let responses = Survey::take(server, keys, unaware)?.clusters.into_iter();
     let running = Vec::from_iter(responses.filter(|(_, cluster)| replaces.contains(cluster)).map(|(url, _)| url));
     ensure!(
@@ -132,7 +132,7 @@ fn refuse_clone(own: &Member) -> Result<()> {
 /// Returns the options for restoring a cluster with a single member into the directory `store`. The member gets a placeholder name, which
 /// is replaced when it starts.
 pub(super) fn only_member(store: &Path) -> RestoreOptions {
-    let (name, urls) = ("default".to_owned(), vec!["http://localhost:2380".to_owned()]);
+    let (name, urls) = (PLACEHOLDER.to_owned(), vec!["http://localhost:2380".to_owned()]);
     RestoreOptions {
         data_dir: store.to_owned(),
         initial_cluster: [(name.clone(), urls.clone())].into(),
@@ -145,35 +145,29 @@ pub(super) fn only_member(store: &Path) -> RestoreOptions {
     }
 }
 
-/// Describes the cluster with this id and these members, whose data `member` has.
-fn former(member: &StoppedMember, cluster: u64, members: Vec<Member>) -> Result<Former> {
-    let record = member.get(record::KEY)?.and_then(|json| serde_json::from_slice::<Record>(&json).ok());
-    Ok(Former { cluster, members, record: record.filter(|record| record.cluster == cluster) })
+/// The only member of a new cluster, and what it adds to its store's data.
+#[derive(Default)]
+pub(crate) struct NewMember {
+    pub own: Member,
+    /// A revision that clients may have seen.
+    pub seen: i64,
+    /// The cluster's settings, unless they stay as they are.
+    pub settings: Option<settings::Record>,
 }
 
-/// Makes the data of `member` a new cluster whose only member is `own`. `seen` is a revision that clients may have seen.
-fn found(
-    member: StoppedMember,
-    own: Member,
-    past: &Past,
-    outcome: Outcome,
-    seen: i64,
-    mut puts: Vec<(Bytes, Bytes)>,
-) -> Result<()> {
+/// Makes the data of `store` a new cluster of one.
+pub(crate) fn bootstrap_cluster(store: StoppedMember, member: &NewMember, succession: &Succession) -> Result<()> {
     let cluster_id = rand::rng().random_range(1..u64::MAX);
-    let record = match outcome {
-        Outcome::Replaces { clusters, addresses } => {
-            Record { cluster: cluster_id, replaces: clusters, unaware: addresses }
-        }
-        // Once it is promoted, a copy looks for the original at these addresses.
-        Outcome::Copy | Outcome::Refused => {
-            Record { cluster: cluster_id, replaces: [].into(), unaware: past.addresses() }
-        }
-    };
-    let revision = next_revision(member.revision().max(seen), Timestamp::now());
-    puts.extend(promises::withdrawn(&member)?);
+    let record =
+        Record { cluster: cluster_id, replaces: succession.clusters.clone(), unaware: succession.peer_urls.clone() };
+    let revision = next_revision(store.revision().max(member.seen), Timestamp::now());
+    let mut puts = promises::withdrawn(&store)?;
+    if let Some(settings) = &member.settings {
+        puts.push((settings::KEY, serde_json::to_vec(settings)?.into()));
+    }
     puts.push((Bytes::from_static(record::KEY), record.to_json().into()));
-    member.bootstrap(NewCluster { cluster_id, name: own.name, peer_urls: own.peer_urls, revision, puts })?;
+    let Member { name, peer_urls, .. } = member.own.clone();
+    store.bootstrap(NewCluster { cluster_id, name, peer_urls, revision, puts })?;
     tracing::info!(
         cluster = format!("{cluster_id:x}"),
         revision,

@@ -19,7 +19,7 @@ use features::KubernetesVersion;
 use file_util::atomic_file::write_private;
 use health::Check;
 use jiff::Timestamp;
-use raft_store::{Error, KeyRange, Store, WatchRequest};
+use raft_store::{Error, KeyRange, StoppedMember, Store, WatchRequest};
 use tokio::sync::watch;
 
 use crate::Options;
@@ -152,7 +152,7 @@ pub async fn decide(store: &Store, options: &Options, name: &str, mut saved: Clu
         })
         .await?;
     }
-    copy::mark(&server, record.original.is_some())?;
+    copy::mark(&server, &record)?;
     let ran = LastStart::Ran {
         flags: ClusterSettings::changeable(start.flags),
         disable_local_storage: start.disable_local_storage,
@@ -203,72 +203,46 @@ pub(crate) async fn update(
     }
 }
 
-/// Returns the record of the cluster's settings to store under [`KEY`] when a snapshot is restored on a machine that has no readable store.
-/// `stored` is the record in the snapshot. `original` is set if the restore creates a separate copy of the snapshot's cluster, and then
-/// holds the peer URLs of the snapshot's members.
-pub(crate) fn restored(server: &Path, stored: Option<Bytes>, original: Option<Vec<String>>) -> Result<Option<Bytes>> {
-    let saved = read(server)?;
-    let has_run = matches!(LastStart::read(server), LastStart::Ran { .. });
-    let mut record: Record = match (stored, saved.clone()) {
-        (Some(json), _) => json_key::decode(&KEY, &json)?,
-        (None, Some(mut saved)) => {
-            // Only a cluster of that version lacks the record. The file of an import has the version of its source.
-            if has_run {
-                saved.kubernetes_version = KubernetesVersion::IMPLIED;
-            }
-            Record::new(saved)
-        }
+/// Returns the settings for a restore that does not take them from the replaced store. `stored` are those of the snapshot, and `staged` is
+/// the restore's directory. `is_own` says that the master in `server` belongs to the cluster that it restores.
+pub(crate) fn restored(server: &Path, staged: &Path, stored: Option<Record>, is_own: bool) -> Result<Option<Record>> {
+    let has_run = is_own && matches!(LastStart::read(server), LastStart::Ran { .. });
+    // A damaged file must not block a restore.
+    let saved = [staged, server].into_iter().find_map(|folder| read(folder).ok()?);
+    let mut record = match (stored, saved.clone()) {
+        (Some(record), _) => record,
+        // Only a cluster of that version lacks the record.
+        (None, Some(saved)) => Record::new(ClusterSettings { kubernetes_version: KubernetesVersion::IMPLIED, ..saved }),
         (None, None) => return Ok(None),
     };
     record.rollout.forget_masters();
-    match saved.filter(|_| has_run && original.is_none() && !copy::is_copy(server)) {
-        Some(saved) => record.keep(saved, Timestamp::now()),
-        None => LastStart::Restored.write(server)?,
+    match saved {
+        Some(saved) if has_run => record.keep(saved, Timestamp::now()),
+        _ => LastStart::Restored.write(staged)?,
     }
-    if let Some(peer_urls) = original {
-        record.become_copy(peer_urls, Timestamp::now());
-    }
-    Ok(Some(serde_json::to_vec(&record).expect("settings are JSON").into()))
+    Ok(Some(record))
 }
 
-/// Returns the Kubernetes version of a snapshot whose settings record is `stored`. Fails if this Xebec cannot read the record, as when it
-/// lacks that version.
-pub(crate) fn version_of_snapshot(stored: Option<&[u8]>) -> Result<KubernetesVersion> {
-    match stored {
-        Some(json) => Ok(json_key::decode::<Record>(&KEY, json)?.settings.kubernetes_version),
-        None => Ok(KubernetesVersion::IMPLIED),
+impl Record {
+    /// Reads the settings in a stopped store. Fails if this Xebec cannot read them, as when it lacks their Kubernetes version.
+    pub(crate) fn of(store: &StoppedMember) -> anyhow::Result<Option<Self>> {
+        Ok(store.get(&KEY)?.map(|json| json_key::decode(&KEY, &json)).transpose()?)
     }
 }
 
-/// Returns the settings record to store under [`KEY`] after a restore that keeps the `current` record. Only the Kubernetes version is taken
-/// from the snapshot's record, `stored`.
-pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Bytes> {
-    let mut record: Record = json_key::decode(&KEY, current)?;
-    let stored = stored.map(|json| json_key::decode::<Record>(&KEY, &json));
-    let (version, rollout) = match stored.transpose()? {
-        Some(stored) => (stored.settings.kubernetes_version, stored.rollout),
-        None => (KubernetesVersion::IMPLIED, Default::default()),
-    };
-    record.set_version(version, "restore", Timestamp::now());
-    record.rollout = rollout;
-    record.rollout.forget_masters();
-    let json = serde_json::to_vec(&record).expect("settings are JSON");
-    Ok(json.into())
-}
-
-/// Updates the health check that reports whether this cluster is a restored copy of another one. The check fails only if the original
-/// cluster has addresses for its clients, such as the API's virtual IP, that this copy leaves to the original and does not serve.
+/// Fails the check `restored-copy` on a copy, which no operator should take for the cluster itself.
 fn report_copy(record: &Record, check: &Check) {
-    let addresses = record.original.iter().flat_map(|original| &original.addresses);
-    let flags = Vec::from_iter(addresses.map(|(flag, value)| format!("--{flag} {value}")));
-    if flags.is_empty() {
-        check.pass()
-    } else {
-        check.fail_with_fix(
-            format_args!("this cluster is a copy, and leaves {} to the original", flags.join(" and ")),
-            "none in a test of a backup; if the original is lost, run `xebec cluster promote`",
-        )
-    }
+    let Some(original) = &record.original else {
+        return check.pass();
+    };
+    let flags = original.addresses.iter().map(|(flag, value)| format!("--{flag} {value}, "));
+    check.fail_with_fix(
+        format_args!(
+            "this cluster is a copy, and leaves {}nodes and backups to the original",
+            String::from_iter(flags)
+        ),
+        "none in a test of a backup; if the original is lost, run `xebec cluster promote`",
+    )
 }
 
 fn warn_about_stale_flags(settings: &ClusterSettings, flags: &Values) {
@@ -322,10 +296,10 @@ async fn follow_once(
         // Read after the watch has begun, so that none is missed.
         if let Some((_, record)) = json_key::get::<Record>(store, KEY).await? {
             report_copy(&record, copy_check);
-            let settings = record.settings;
+            let settings = record.settings.clone();
             current.send_if_modified(|held| std::mem::replace(held, settings.clone()) != settings);
             save(&settings, server)?;
-            copy::mark(server, record.original.is_some())?;
+            copy::mark(server, &record)?;
         }
         changes.next().await.map_err(|_| SettingsError::WatchEnded)?;
     }
@@ -370,11 +344,11 @@ mod tests {
         let mut settings = ClusterSettings::new(&Values::new(), false).unwrap();
         settings.kubernetes_version = KubernetesVersion::NEWEST;
         let json = serde_json::to_string(&Record::new(settings)).unwrap();
-        assert_eq!(version_of_snapshot(Some(json.as_bytes())).unwrap(), KubernetesVersion::NEWEST);
-        assert_eq!(version_of_snapshot(None).unwrap(), KubernetesVersion::IMPLIED);
+        let decode = |json: &str| json_key::decode::<Record>(&KEY, json.as_bytes());
+        assert_eq!(decode(&json).unwrap().settings.kubernetes_version, KubernetesVersion::NEWEST);
 
         let later = json.replace(&KubernetesVersion::NEWEST.to_string(), "1.99");
-        let error = health::describe(&version_of_snapshot(Some(later.as_bytes())).unwrap_err());
+        let error = health::describe(&decode(&later).unwrap_err());
         assert!(error.contains("1.99"), "{error}");
     }
 }

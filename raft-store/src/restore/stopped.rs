@@ -125,8 +125,8 @@ impl StoppedMember {
         })
     }
 
-    /// Opens a stopped member's data only if it is a single-member cluster that a restore or `--force-new-cluster` has created, and that
-    /// has not run yet.
+    /// Opens a stopped member's data only if it is of a cluster that a restore or `--force-new-cluster` has created, and in which no
+    /// member has run yet.
     ///
     /// For any other data it returns `None` and writes nothing, so the call works on a full disk. Any defects of that data are left for
     /// [`crate::Store::open`] to report.
@@ -136,8 +136,7 @@ impl StoppedMember {
         };
         let own = data_dir.identity.member_id;
         let is_restored = |members: &Membership| {
-            let mut ids = members.nodes().map(|(id, info)| (*id, info.incarnation));
-            ids.next() == Some((own, 0)) && ids.next().is_none()
+            members.get_node(&own).is_some() && members.nodes().all(|(_, info)| info.incarnation == 0)
         };
         let flushed = Engine::open_read_only(&data_dir.state()).ok().flatten();
         let stored = flushed.and_then(|state| load_applied(&state).ok());

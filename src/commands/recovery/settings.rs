@@ -26,9 +26,7 @@ pub async fn run(args: SettingsArgs) -> Result<()> {
 }
 
 pub async fn promote(cluster: &ClusterAccess) -> Result<()> {
-    ask(cluster, Request::post(format!("{PATH}/promote")).body(Vec::new())?).await?;
-    println!("This cluster is not a copy any more. Keep the masters of the original switched off.");
-    Ok(())
+    ask(cluster, Request::post(format!("{PATH}/promote")).body(Vec::new())?).await.map(drop)
 }
 
 async fn ask(cluster: &ClusterAccess, request: Request<Vec<u8>>) -> Result<Listing> {

@@ -102,11 +102,9 @@ impl Cluster {
     pub fn from_snapshot(snapshot: &Path, token: &str) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let mut restore = Command::new(binary()?);
-        restore.args(["snapshot", "restore"]).arg(snapshot);
-        let store = directory.path().join("server/store");
-        run(restore.arg("--data-dir").arg(store), "")?.ok()?;
-        let token = format!("--token={token}");
-        Self::start_in(directory, &[&WITHOUT_NODE[..], &[&token]].concat(), false)
+        restore.args(["cluster", "restore", "--replace", "--token", token]).arg(snapshot);
+        run(restore.arg("--data-dir").arg(directory.path()), "")?.ok()?;
+        Self::start_in(directory, &WITHOUT_NODE, false)
     }
 
     fn start(flags: &[&str], with_node: bool) -> Result<Self> {

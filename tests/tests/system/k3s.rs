@@ -178,7 +178,7 @@ fn unsupported_k3s_setting_fails_with_advice_on_what_to_change() -> Result<()> {
     #[rustfmt::skip]
     let cases: [(&str, &[&str]); 8] = [
         ("k3s server --datastore-endpoint='mysql://a:s3cret@tcp(127.0.0.1:1)/k3s'", &["--datastore-endpoint: ", "`xebec import`"]),
-        ("k3s server --cluster-reset --cluster-reset-restore-path=snapshot", &["`xebec cluster restore FILE`"]),
+        ("k3s server --cluster-reset --cluster-reset-restore-path=snapshot", &["`xebec cluster restore FILE --replace`"]),
         ("k3s server --cluster-init --disable-apiserver --disable-scheduler", &["--disable-apiserver: ", "--disable-scheduler: "]),
         ("k3s check server --vpn-auth=joinKey=s3cret", &["--network-backend wireguard"]),
         ("k3s server --config config.yaml", &["disable-etcd in config.yaml: ", "feature-gates in config.yaml: WatchList cannot", "node-ip (config.yaml): ", "kubelet-arg max-pods (config.yaml): "]),

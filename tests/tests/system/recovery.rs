@@ -2,6 +2,7 @@
 //! root.
 
 mod agents;
+mod drills;
 mod full_disks;
 pub(crate) mod key_files;
 mod lost_writes;

@@ -55,11 +55,12 @@ fn create_at(file: &Path, admin: &Path, on_loopback: bool) -> Result<bool> {
     Ok(true)
 }
 
-/// Replaces a loopback URL in `file` by `server`. Any other URL may be the operator's choice, and stays.
+/// Replaces a URL in `file` that is on loopback, or differs only by its port, by `server`. Any other URL may be the operator's choice, and stays.
 fn update_server(file: &Path, server: Value) -> Result<()> {
     let mut content = parse(&text_file::read(file)?)?;
     let current = &content["clusters"][0]["cluster"]["server"];
-    if *current != server && current.as_str().is_some_and(|url| url.starts_with(LOOPBACK)) {
+    let host = |url: &Value| url.as_str().and_then(|url| url.rsplit_once(':')).map(|(host, _)| format!("{host}:"));
+    if *current != server && (host(current) == host(&server) || host(current).as_deref() == Some(LOOPBACK)) {
         content["clusters"][0]["cluster"]["server"] = server;
         atomic_file::write_private(&file.canonicalize()?, super::yaml(&content)?)?;
     }
@@ -96,6 +97,7 @@ mod tests {
             ("https://m:2", true, "https://127.0.0.1:2"),
             ("https://m:2", false, "https://m:2"),
             ("https://m:2", true, "https://m:2"),
+            ("https://m:3", false, "https://m:3"),
         ] {
             std::fs::write(&admin, json!({"clusters": [{"cluster": {"server": server}}]}).to_string()).unwrap();
             assert!(create_at(&file, &admin, on_loopback).unwrap());

@@ -97,7 +97,7 @@ pub const FLAGS: &[Row] = &[
     ("vpn-auth K3S_VPN_AUTH vpn-auth-file K3S_VPN_AUTH_FILE", Refused("start the VPN yourself and set --network-interface, or use --network-backend wireguard")),
 
     ("datastore-* K3S_DATASTORE_ENDPOINT kine-tls", Refused("the datastore is embedded; remove it, and move the data with `xebec import`")),
-    ("cluster-reset-restore-path", Refused("run `xebec cluster restore FILE`, or `xebec import FILE` for a snapshot of k3s")),
+    ("cluster-reset-restore-path", Refused("run `xebec cluster restore FILE --replace`, or `xebec import FILE` for a snapshot of k3s")),
     ("etcd-s3-config-secret", Refused("give the Secret's values as --etcd-s3-… flags")),
     ("cluster-reset etcd-disable-snapshots etcd-snapshot-schedule-cron etcd-snapshot-retention etcd-snapshot-dir etcd-s3*", Same),
     ("etcd-snapshot-name etcd-snapshot-compress etcd-snapshot-reconcile-interval", Needless("snapshots have one format and fixed names; `xebec snapshot list` shows them")),

@@ -12,7 +12,7 @@ use masters::version;
 use super::change::Change;
 use super::health::Machine;
 use super::remote::Remote;
-use super::{Options, UNCHANGED, prepare, reinstall_previous, rotation};
+use super::{Options, UNCHANGED, prepare, reinstall_previous, way_back};
 
 /// Rolls back this machine's service. `why` is the error that has prevented a rollback of the cluster. It is returned instead if the
 /// command may be meant for other machines than this one.
@@ -71,7 +71,7 @@ async fn check(change: &Change<'_>, args: &Options) -> Result<()> {
     let service = change.remote.machine.service;
     let data_dir = service.data_dir()?;
     version::check_saved_kubernetes(&data_dir, &change.to.version)?;
-    rotation::check(change, args, Some(&data_dir)).await?;
+    way_back::check(change, args, Some(&data_dir)).await?;
     let serves = if service == Service::WITNESS {
         crate::membership::witness_has_quorum(&data_dir).await
     } else if service == Service::SERVER {

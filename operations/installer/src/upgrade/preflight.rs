@@ -16,7 +16,7 @@ use super::change::Change;
 use super::health::{Cluster, Machine};
 use super::notes::{self, Finding};
 use super::remote::Remote;
-use super::{AT_ONCE, features, rotation};
+use super::{AT_ONCE, features, way_back};
 
 /// The maximum number of subjects that are named for one note. The rest are only counted.
 const MAX_NAMED: usize = 20;
@@ -79,8 +79,10 @@ pub async fn answer(from: &Version, to: &Version, with_objects: bool) -> Result<
     let machine = Machine::local(service)?;
     let remote = Remote { machine: &machine, ssh: "" };
     let mut findings = notes::of_machine(remote, from, to).await?;
-    if to < from && rotation::is_unfinished(remote, Some(&service.data_dir()?)).await {
-        findings.push(Finding { stops: true, note: rotation::UNFINISHED.to_owned(), subject: machine.name.clone() });
+    if to < from
+        && let Some(obstacle) = way_back::obstacle(remote, to, Some(&service.data_dir()?)).await
+    {
+        findings.push(Finding { stops: true, note: obstacle.to_owned(), subject: machine.name.clone() });
     }
     if with_objects {
         let client = ClusterAccess::at(&service.data_dir()?).client().await?;

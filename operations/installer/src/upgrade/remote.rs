@@ -258,20 +258,23 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_key_rotation_is_listed_whether_or_not_the_service_runs() {
+    fn records_that_stop_a_rollback_are_listed_whether_or_not_the_service_runs() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().canonicalize().unwrap();
-        let (store, mark) = (path.join("server/store"), path.join("server/key-rotation"));
+        let store = path.join("server/store");
         std::fs::create_dir_all(path.join("server/tls/etcd")).unwrap();
         std::fs::create_dir_all(&store).unwrap();
         let mut service = Service::start(&path, &path, &store);
         for (functions, data_dir) in [("", ""), ("STATE=dead SERVICE=0", path.to_str().unwrap())] {
             service.functions = functions;
-            let listed = || String::from_utf8(service.run(["key-rotation", data_dir]).stdout).unwrap();
-            assert_eq!(listed(), "list:\n");
-            std::fs::write(&mark, "").unwrap();
-            assert_eq!(listed(), format!("list:\n{}\n", mark.display()));
-            std::fs::remove_file(&mark).unwrap();
+            let listed = || String::from_utf8(service.run(["records", data_dir]).stdout).unwrap();
+            for name in ["key-rotation", "restoring.json", "copy"] {
+                let record = path.join("server").join(name);
+                assert_eq!(listed(), "list:\n");
+                std::fs::write(&record, "[]").unwrap();
+                assert_eq!(listed(), format!("list:\n{}\n", record.display()));
+                std::fs::remove_file(&record).unwrap();
+            }
         }
     }
 

@@ -126,11 +126,16 @@ self-fence)
         fi
     fi
     ;;
-key-rotation)
+records)
     echo list:
     # Only a service that runs has its data directory open.
     { find_server; sed 's,$,/server,' "/etc/xebec/$role.data-dir" 2>/dev/null || true; echo "${argument:+$argument/server}"; } |
-        while read -r one; do [ -z "$one" ] || [ ! -e "$one/key-rotation" ] || echo "$one/key-rotation"; done
+        while read -r one; do
+            [ -n "$one" ] || continue
+            for file in key-rotation restoring.json; do [ ! -e "$one/$file" ] || echo "$one/$file"; done
+            # The marker of a copy that nobody has asked for is empty.
+            [ ! -s "$one/copy" ] || echo "$one/copy"
+        done
     ;;
 snapshot)
     server=$(find_server)

@@ -91,7 +91,7 @@ impl Source {
         Some(Version { source: self, keys: credential.keys(&self.bundle)? })
     }
 
-    fn is_of_same_cluster(&self, other: &Self) -> bool {
+    pub fn is_of_same_cluster(&self, other: &Self) -> bool {
         let shares_key = |credential: Credential| {
             let [own, its] = [self, other].map(|source| credential.keys(&source.bundle).unwrap_or_default());
             !(own.is_disjoint(&its) && own.is_disjoint(&other.retired) && its.is_disjoint(&self.retired))

@@ -47,7 +47,7 @@ impl Own {
         Self::read(server)
     }
 
-    fn read(server: &Path) -> Result<Self> {
+    pub fn read(server: &Path) -> Result<Self> {
         let bundle = Bundle::read(server)?;
         let mut retired = bundle.retired();
         let kept = std::fs::read_dir(server.join(RETIRED_FOLDER)).into_iter().flatten().flatten();

@@ -11,9 +11,9 @@ use super::decide::{Facts, Occasion, Plan, Rejection, Source, decide};
 use super::own::{Own, Saved};
 use super::stored::{Entry, NO_KEYS, Opened};
 use super::{Bundle, Credential, rotation};
+use crate::directory::STORE;
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::server_token_of;
-use crate::reset::STORE;
 use crate::{copy, reset, settings};
 
 const WRONG_TOKEN: &str = "cannot decrypt the cluster keys: --token must be the server token of that time, which was in DATA_DIR/server/token";
@@ -65,6 +65,12 @@ impl Snapshot {
 
     pub fn bundle(&self) -> &Bundle {
         &self.opened.keys.bundle
+    }
+
+    /// Returns whether the master in `server` has keys of this snapshot's cluster. It changes nothing, so the master may be running.
+    pub fn is_of(&self, server: &Path) -> Result<bool> {
+        let Own { saved, files, .. } = Own::read(server)?;
+        Ok(saved.map(|saved| saved.keys).iter().chain([&files]).any(|own| own.is_of_same_cluster(&self.opened.keys)))
     }
 }
 
@@ -153,20 +159,19 @@ pub(super) fn report(plan: &Plan) {
     }
 }
 
-/// Makes the key files of the master in `server` whole before its store opens. `restored` is that store if a restore has made it, and it
-/// has not run yet. `given` is the value of `--token`.
-pub fn prepare_start(server: &Path, restored: Option<&StoppedMember>, given: Option<&Token>) -> Result<()> {
+/// Makes the key files of the master in `server` whole before its store opens. `given` is the value of `--token`.
+pub fn prepare_start(server: &Path, given: Option<&Token>) -> Result<()> {
     let own = Own::load(server)?;
     let are_whole = match &own.saved {
         Some(saved) => saved.keys.bundle == own.files.bundle,
         None => Credential::ALL.iter().all(|credential| credential.keys(&own.files.bundle).is_some()),
     };
     // Reading a stopped store needs time and disk space. The running one is compared before the master serves.
-    if are_whole && restored.is_none() && server.join(settings::FILE).exists() {
+    if are_whole && server.join(settings::FILE).exists() {
         return Ok(());
     }
-    let opened = restored.is_none().then(|| StoppedMember::open_accepting_loss(&server.join(STORE)).ok()).flatten();
-    let member = restored.or(opened.as_ref());
+    let opened = StoppedMember::open_accepting_loss(&server.join(STORE)).ok();
+    let member = opened.as_ref();
     if own.saved.is_none() && member.is_some_and(|member| matches!(Entry::of(member), Ok(None))) {
         // The first start of a new or imported cluster takes its keys from the files.
         return Ok(());
@@ -174,12 +179,7 @@ pub fn prepare_start(server: &Path, restored: Option<&StoppedMember>, given: Opt
     let token = member.zip(given).map(|(member, given)| server_token_of(member, given));
     let held = Held::read(server, own, member, token.as_ref().and_then(|token| token.as_ref().ok()).cloned())?;
     let is_alone = member.is_some_and(|member| member.members().len() == 1);
-    let as_restore =
-        held.store().filter(|_| restored.is_some()).map(|store| held.decide(None, Occasion::Restore(store)));
-    let plan = match as_restore {
-        Some(Ok(plan)) if Credential::ALL.iter().all(|credential| !plan.keys.bundle.lacks(*credential)) => Ok(plan),
-        _ => held.decide(held.store(), Occasion::Start { is_alone }),
-    };
+    let plan = held.decide(held.store(), Occasion::Start { is_alone });
     let mut plan = plan.map_err(|lost| match token {
         _ if held.entry.is_none() || held.opened.is_some() => anyhow!(
             "{lost}, and the store has no copy that can be read: copy the file from another master, or restore a snapshot"

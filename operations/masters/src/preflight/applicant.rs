@@ -57,7 +57,9 @@ impl Applicant {
     pub fn master(options: &Options, name: &str, peer: SocketAddr) -> Option<Self> {
         let node_key = if options.disable_agent { None } else { Some(expected_node_key(&options.data_dir)?) };
         let request = JoinRequest::new(options, name, peer_url(peer.ip(), peer.port()));
-        super::lacks_store(options).then_some(Self::Master { request, node_key })
+        crate::MasterDirectory::read(&options.data_dir.join("server"))
+            .lacks_store()
+            .then_some(Self::Master { request, node_key })
     }
 
     pub fn witness(name: String, address: SocketAddr) -> Self {

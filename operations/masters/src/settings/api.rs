@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::error::{Result, SettingsError};
 use super::{Change, Current, Occupied, Record, Setting, check_gates, update};
-use crate::member::{listens, socket_address};
+use crate::member::{first_listening, socket_address};
 
 pub const PATH: &str = "/xebec/settings";
 
@@ -90,10 +90,10 @@ impl Api {
     async fn promote(&self, user: &str) -> Result<Record> {
         let original = self.update(|_| Ok(())).await?.original;
         let own = self.peer_urls();
-        for url in original.map(|original| original.peer_urls).unwrap_or_default() {
-            if !own.contains(&url) && listens(&url).await {
-                return Err(SettingsError::OriginalResponds { url });
-            }
+        let mut urls = original.map(|original| original.peer_urls).unwrap_or_default();
+        urls.retain(|url| !own.contains(url));
+        if let Some(url) = first_listening(urls).await {
+            return Err(SettingsError::OriginalResponds { url });
         }
         self.update(|record| {
             record.promote(user, Timestamp::now())?;

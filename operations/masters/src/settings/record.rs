@@ -53,6 +53,9 @@ pub struct Original {
     /// Whether the addresses of the original cluster have been removed from the objects of this cluster, which is a copy that was restored
     /// from a snapshot of the original.
     pub is_detached: bool,
+    /// Whether the operator has asked for a test copy. Versions before 0.8 made copies unasked.
+    #[serde(default)]
+    pub is_test: bool,
 }
 
 /// The inputs of one start of a master that can change the cluster's settings: its name, its flags and the record of its last start.
@@ -216,19 +219,27 @@ impl Record {
         self.note_changes(&before, "kept through a restore", now);
     }
 
-    /// Marks this cluster as a copy of the cluster whose members are at `peer_urls`. Also removes the API's virtual IP and the load
+    /// Returns these settings for a restored snapshot whose own are `stored`. Only the Kubernetes version is the snapshot's.
+    pub(crate) fn carried_over(mut self, stored: Option<Self>, now: Timestamp) -> Self {
+        let version = stored.as_ref().map_or(KubernetesVersion::IMPLIED, |stored| stored.settings.kubernetes_version);
+        self.set_version(version, "restore", now);
+        self.rollout = stored.map(|stored| stored.rollout).unwrap_or_default();
+        self.rollout.forget_masters();
+        self
+    }
+
+    /// Marks this cluster as a test copy of the cluster whose members are at `peer_urls`. Also removes the API's virtual IP and the load
     /// balancer pool from the settings, because those addresses belong to the original cluster.
-    pub fn become_copy(&mut self, mut peer_urls: Vec<String>, now: Timestamp) {
+    pub fn become_copy(&mut self, peer_urls: Vec<String>, now: Timestamp) {
         let before = self.values();
         let mut addresses = Values::from(self.settings.clone());
         addresses.retain(|flag, _| ADDRESSES.contains(&flag.as_str()));
         if let Some(earlier) = self.original.take() {
-            peer_urls.extend(earlier.peer_urls);
             addresses = earlier.addresses.into_iter().chain(addresses).collect();
         }
         self.settings.api_vip = None;
         self.settings.load_balancer_pool.clear();
-        self.original = Some(Original { peer_urls, addresses, is_detached: false });
+        self.original = Some(Original { peer_urls, addresses, is_detached: false, is_test: true });
         self.note_changes(&before, "restore as a copy", now);
     }
 

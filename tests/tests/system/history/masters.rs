@@ -59,8 +59,8 @@ fn journal_and_undo_outlast_a_killed_leader_and_a_restore_to_a_moment() -> Resul
     for (host, (time, state, entries)) in (20..).zip([deleted, undone]) {
         let mut copy = prepare(&network, host, "copy", &[&flag, &token])?;
         let mut restore = Command::new(binary()?);
-        restore.args(["snapshot", "restore", &format!("--to-time={time}"), &flag, "--data-dir"]);
-        run(restore.arg(copy.data_dir().join("server/store")), "")?.ok()?;
+        restore.args(["cluster", "restore", "--test-copy", &format!("--to-time={time}"), &flag, &token, "--data-dir"]);
+        run(restore.arg(copy.data_dir()), "")?.ok()?;
         let kubectl = start(&mut copy)?;
         ensure!(objects(&kubectl)? == state && journal(&kubectl)? == entries, "the restore to {time} differs");
     }

@@ -130,6 +130,7 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
         let mut copy = prepare(&network, number, "copy", &[&flag, &token])?;
         command(&format!("snapshot restore --to-time={time}"), &[&flag], &copy.data_dir().join("server/store"))?
             .ok()?;
+        command("cluster restore --test-copy", &[&token], copy.data_dir())?.ok()?;
         let kubectl = start(&mut copy)?;
         let found = BTreeSet::from([objects(&kubectl)?]);
         ensure!(found == *expected, "{steps:?} at {time}: {found:?}, expected {expected:?}");
@@ -211,8 +212,8 @@ fn cluster_is_restored_from_the_bucket_after_all_masters_are_destroyed_under_loa
 
     // This master joined after the first snapshot.
     let mut new = prepare(&network, 20, "master-2", &flags)?;
-    contains(&command("cluster restore --to-time=latest", &s3, new.data_dir())?.stderr, "--token")?;
-    command(&format!("cluster restore --to-time=latest {token}"), &s3, new.data_dir())?.ok()?;
+    contains(&command("cluster restore --replace --to-time=latest", &s3, new.data_dir())?.stderr, "--token")?;
+    command(&format!("cluster restore --replace --to-time=latest {token}"), &s3, new.data_dir())?.ok()?;
     let kubectl = start(&mut new)?;
     let names = kubectl.run("get secrets -o jsonpath={.items[*].metadata.name}")?;
     let found: BTreeSet<usize> = names.split(' ').map(str::parse).collect::<Result<_, _>>()?;

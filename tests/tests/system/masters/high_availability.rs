@@ -327,11 +327,12 @@ fn lost_cluster_is_restored_from_a_snapshot_and_the_server_token() -> Result<()>
 
     let store = format!("--data-dir={}/store", own.display());
     xebec(&["snapshot", "restore", &snapshot, &store])?;
-    let data_dir = lost.directory.path().to_owned();
-    let without = |flags: &[&str]| refused(&lost.host, "master-1", &data_dir, flags);
-    contains(&without(&[])?, "pass that with --token")?;
-    contains(&without(&[&format!("--token={}", joining.trim())])?, "--token must be the server token")?;
-    lost.spawn(&[format!("--token={}", token.trim())])?;
+    let data_dir = format!("--data-dir={}", lost.directory.path().display());
+    let replace = |flags: &[&str]| xebec(&[&["cluster", "restore", "--replace", &data_dir], flags].concat());
+    contains(&format!("{:?}", replace(&[])), "give it with --token")?;
+    contains(&format!("{:?}", replace(&["--token", joining.trim()])), "--token must be the server token")?;
+    replace(&["--token", token.trim()])?;
+    lost.spawn(&[])?;
     ensure!(keys()? == before, "the keys are others");
     contains(&lost.kubectl()?.run("get configmaps")?, "kept")?;
     voters(&lost, 1).map(drop)

@@ -20,7 +20,7 @@ pub fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
 /// Restores the newest snapshot from S3 as a copy of the cluster, whose master has another node name. Runs that master until it has saved
 /// snapshots of its own.
 fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()> {
-    command(&format!("cluster restore latest --token {token}"), s3, data)?.ok()?;
+    command(&format!("cluster restore latest --test-copy --token {token}"), s3, data)?.ok()?;
     let own = format!(
         "server --disable-agent --node-name=drill --advertise-address=127.0.0.1 --store-peer-port=0 --store-client-port=0 --https-port={}",
         free_port()?
@@ -79,9 +79,9 @@ fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<
     let before = names()?;
     run_copy(&s3, &flags, token.trim(), &storage.path().join("copy"))?;
     ensure!(names()? == before, "the copy has changed the bucket");
-    contains(&command("cluster restore absent", &s3, &data)?.stderr, "has no snapshot")?;
-    contains(&command("cluster restore latest", &s3, &data)?.stderr, "--token")?;
-    let restore = format!("cluster restore latest --token {}", token.trim());
+    contains(&command("cluster restore absent --replace", &s3, &data)?.stderr, "has no snapshot")?;
+    contains(&command("cluster restore latest --replace", &s3, &data)?.stderr, "--token")?;
+    let restore = format!("cluster restore latest --replace --token {}", token.trim());
     command(&restore, &s3, &data)?.ok()?;
     drop(seaweed);
     cluster.spawn()?;

@@ -74,7 +74,7 @@ fn neither_replacing_a_master_nor_a_restore_changes_a_cluster_setting() -> Resul
         if loses_its_store {
             std::fs::remove_dir_all(first.data_dir().join("server/store"))?;
         }
-        on(&first, &format!("cluster restore {snapshot}"))?;
+        on(&first, &format!("cluster restore {snapshot} --replace"))?;
         start(&mut first)?;
         shows(&first, "network-backend routes")?;
         shows(&first, "--network-backend=vxlan of first has no effect")?;
@@ -104,7 +104,7 @@ fn restored_cluster_copy_does_not_disturb_the_original_cluster_until_the_copy_is
         if is_second_test {
             copy.kill()?;
         }
-        contains(&on(&copy, &format!("cluster restore {snapshot} --token {secret}"))?, "runs a copy")?;
+        contains(&on(&copy, &format!("cluster restore {snapshot} --test-copy --token {secret}"))?, "runs a test copy")?;
         start(&mut copy)?;
         shows(&copy, "api-vip <none> restore as a copy")?;
         ensure!(knows_node(&mut original)? && !knows_node(&mut copy)?);

@@ -49,9 +49,8 @@ fn lost_cluster_is_restored_from_a_scheduled_snapshot() -> Result<()> {
     let token = std::fs::read_to_string(server.join("token"))?;
     std::fs::remove_dir_all(&server)?;
     let mut restore = Command::new(binary()?);
-    restore.args(["snapshot", "restore"]).arg(&files()?[0]);
-    run(restore.arg("--data-dir").arg(server.join("store")), "")?.ok()?;
-    cluster.arguments.push(format!("--token={}", token.trim()));
+    restore.args(["cluster", "restore", "--replace", "--token", token.trim()]).arg(&files()?[0]);
+    run(restore.arg("--data-dir").arg(cluster.data_dir()), "")?.ok()?;
     cluster.spawn()?;
     cluster.wait_ready()?;
     contains(&kubectl.run("get secret kept -o jsonpath={.data.k}")?, "dg==")

@@ -148,7 +148,7 @@ fn a_cluster_is_recovered_from_its_witness_and_the_token() -> Result<()> {
     fs::remove_dir_all(server)?;
 
     let mut restore = Command::new(binary()?);
-    restore.args(["cluster", "restore", "--token", token.trim()]);
+    restore.args(["cluster", "restore", "--replace", "--token", token.trim()]);
     restore.arg(witness.file("")).arg("--data-dir").arg(first.data_dir());
     contains(&run(&mut restore, "")?.stderr, "stop its witness or master first")?;
     process.kill()?;

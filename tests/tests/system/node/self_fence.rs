@@ -239,13 +239,13 @@ fn failed_fence_is_replaced_and_neither_a_stop_nor_a_restore_leaves_a_promise() 
     }
 
     let snapshot = beats.path().join("snapshot");
-    let on_data = |master: &Cluster, command: [&str; 2]| {
+    let on_data = |master: &Cluster, command: &[&str]| {
         run(Command::new(binary()?).args(command).arg(&snapshot).arg("--data-dir").arg(master.data_dir()), "")?.ok()
     };
-    on_data(&master, ["snapshot", "save"])?;
+    on_data(&master, &["snapshot", "save"])?;
     master.stop()?;
     ensure!(watchdog()?.ends_with('V') && fence_process().is_err());
-    on_data(&master, ["cluster", "restore"])?;
+    on_data(&master, &["cluster", "restore", "--replace"])?;
     master.arguments.retain(|flag| flag != "--self-fence");
     master.arguments.push("--disable-agent".into());
     master.spawn()?;

@@ -202,8 +202,8 @@ fn agent_registers_its_node_again_after_a_restore_from_a_snapshot_without_it() -
     cluster.master.kill()?;
     std::fs::remove_dir_all(&store)?;
     let mut restore = Command::new(binary()?);
-    restore.args(["snapshot", "restore"]).arg(&snapshot);
-    run(restore.arg("--data-dir").arg(&store), "")?.ok()?;
+    restore.args(["cluster", "restore", "--replace"]).arg(&snapshot);
+    run(restore.arg("--data-dir").arg(cluster.master.data_dir()), "")?.ok()?;
     cluster.master.spawn()?;
     ensure!(says_why(&cluster.kubectl)? != uid);
     Ok(())

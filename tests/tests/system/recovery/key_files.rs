@@ -76,7 +76,10 @@ fn master_with_a_wrong_token_leaves_the_clusters_keys_alone_until_the_token_is_c
         start(&mut third)?;
         eventually("the wrong token is reported", WAIT_TIMEOUT, || contains(&problems(&third)?, "does not decrypt"))?;
         let spare = prepare(&network, 20 + u8::from(is_rotated), "spare", &[])?;
-        on(&spare, &["cluster", "restore", &on(&first, &["snapshot", "save"])?, "--token", right.trim()])?;
+        on(
+            &spare,
+            &["cluster", "restore", "--test-copy", &on(&first, &["snapshot", "save"])?, "--token", right.trim()],
+        )?;
         if is_rotated {
             // The third master misses this, and must not undo it.
             on(&first, &["certificate", "rotate-service-account-key"]).ok();

@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Host, Kubectl, Machine, Network, binary, block, contains, eventually, ready_nodes, run, token, xebec};
 
+use crate::masters::continuous_backup::prepare;
+
 /// The timeout for one step on a busy machine.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -130,7 +132,7 @@ fn stops_the_other_without_its_store_and_cas(master: &mut Machine, other: &mut M
     contains(&on(master, &["cluster", "reset"])?, "stop the other masters yourself")?;
     std::fs::copy(other.data_dir().join("server/token"), server.join("token"))?;
     std::fs::remove_dir_all(server.join("store"))?;
-    on(master, &["cluster", "restore", &snapshot])?;
+    on(master, &["cluster", "restore", "--replace", &snapshot])?;
     start(master)?;
     stops_for_good(other)
 }
@@ -143,7 +145,7 @@ fn founds_no_second_cluster(master: &Machine, snapshot: &str) -> Result<()> {
     let mut damage = Command::new("find");
     damage.arg(master.data_dir().join("server/store")).args(["-name", "MANIFEST-*", "-delete"]);
     run(&mut damage, "")?.ok()?;
-    is_refused(&["cluster", "restore", snapshot])
+    is_refused(&["cluster", "restore", "--replace", snapshot])
 }
 
 #[test]
@@ -190,7 +192,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     delete.arg(second.data_dir().join("server/store"));
     run(delete.args(["-name", "*.log", "-delete"]), "")?.ok()?;
     second.spawn()?;
-    on(&first, &["cluster", "restore", &snapshot])?;
+    on(&first, &["cluster", "restore", "--replace", &snapshot])?;
     start(&mut first)?;
     ensure!(write(&kubectl, "after-the-reset")? > seen);
     stops_for_good(&mut second)?;
@@ -200,12 +202,11 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     start(&mut third)?;
 
     // A test of the backup leaves the cluster alone.
-    let mut copy = master(network.host(14)?, "test", &[])?;
-    copy.kill()?;
+    let mut copy = prepare(&network, 14, "test", &[])?;
     let secret = std::fs::read_to_string(first.data_dir().join("server/token"))?;
     // That holds whatever else precedes its first start.
-    on(&copy, &["cluster", "restore", &snapshot, "--token", secret.trim()])?;
-    on(&copy, &["cluster", "restore", &on(&first, &["snapshot", "save"])?, "--token", secret.trim()])?;
+    on(&copy, &["cluster", "restore", "--test-copy", &snapshot, "--token", secret.trim()])?;
+    on(&copy, &["cluster", "restore", "--test-copy", &on(&first, &["snapshot", "save"])?, "--token", secret.trim()])?;
     on(&copy, &["cluster", "reset"])?;
     start(&mut copy)?;
     contains(&xebec(&copy.kubeconfig(), &["cluster", "settings"])?, "This cluster is a copy")?;
@@ -283,7 +284,6 @@ fn a_running_node_keeps_working_after_cluster_restores_and_its_volumes_are_found
     // Twice by etcdutl's command, on a machine that remembers nothing.
     let server = master.data_dir().join("server");
     let secret = std::fs::read_to_string(server.join("token"))?;
-    master.arguments.push(format!("--token={}", secret.trim()));
     let mut seen = write(&kubectl, "later")?;
     for _ in 0..2 {
         master.kill()?;
@@ -291,7 +291,12 @@ fn a_running_node_keeps_working_after_cluster_restores_and_its_volumes_are_found
         let mut restore = Command::new(binary()?);
         restore.args(["snapshot", "restore", &snapshot, "--data-dir"]);
         run(restore.arg(server.join("store")), "")?.ok()?;
-        start(&mut master)?;
+        master.spawn()?;
+        eventually("the master asks what the restore is for", WAIT_TIMEOUT, || {
+            contains(&format!("{:?}", on(&master, &["status"])), "--test-copy")
+        })?;
+        on(&master, &["cluster", "restore", "--replace", "--token", secret.trim()])?;
+        serves(&master)?;
         let before = std::mem::replace(&mut seen, write(&kubectl, "later")?);
         let watch = format!("get --raw /api/v1/configmaps?watch=1&timeoutSeconds=5&resourceVersion={before}");
         contains(&kubectl.run(&watch)?, r#""code":410"#)?;

@@ -60,7 +60,7 @@ fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()>
 
         master.kill()?;
         lost_files.iter().try_for_each(|file| fs::remove_file(server.join(file)))?;
-        on(&master, &["cluster", "restore", &snapshot, "--token", server_token.trim()])?;
+        on(&master, &["cluster", "restore", "--replace", &snapshot, "--token", server_token.trim()])?;
         start(&mut master)?;
 
         ensure!(keys(&master)? == rotated, "the restore has undone {rotation}");
@@ -91,7 +91,7 @@ fn restore_on_a_master_without_a_record_of_its_keys_continues_the_rotation_in_th
     fs::write(server.join("tls/sa.key"), old_key)?;
     let lost_files = ["tls/sa-former.key", "tls/known.json", "keys.json", "store/store.json"];
     lost_files.iter().try_for_each(|file| fs::remove_file(server.join(file)))?;
-    contains(&on(&master, &["cluster", "restore", &snapshot])?, "revoke it again")?;
+    contains(&on(&master, &["cluster", "restore", "--replace", &snapshot])?, "revoke it again")?;
     start(&mut master)?;
 
     ensure!(keys(&master)? == rotated, "the master's older key has replaced that of the snapshot");
@@ -115,10 +115,10 @@ fn second_restore_on_a_new_machine_takes_the_keys_and_tokens_of_a_later_snapshot
 
     master.kill()?;
     fs::remove_dir_all(server)?;
-    on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
+    on(&master, &["cluster", "restore", "--replace", &earlier, "--token", OLD_TOKEN])?;
     start(&mut master)?;
     master.kill()?;
-    on(&master, &["cluster", "restore", &later])?;
+    on(&master, &["cluster", "restore", "--replace", &later])?;
     start(&mut master)?;
 
     ensure!(keys(&master)? == rotated, "the master has kept the keys of the earlier snapshot");
@@ -156,12 +156,16 @@ fn second_restore_takes_the_snapshots_newer_internal_ca() -> Result<()> {
 fn second_restore_is_refused_if_both_sides_have_rotated_one_key_and_its_advice_works() -> Result<()> {
     let network = Network::new()?;
     let (mut master, later, [of_snapshot, _]) = rotate_on_both_sides(&network, "rotate-ca", "rotate-ca")?;
-    let rejection = on(&master, &["cluster", "restore", &later]).unwrap_or_else(|error| format!("{error:#}"));
+    let rejection =
+        on(&master, &["cluster", "restore", "--replace", &later]).unwrap_or_else(|error| format!("{error:#}"));
     contains(&rejection, "nothing was restored: this master and the snapshot disagree about the cluster's CA")?;
 
     let [server, aside] = ["server", "aside"].map(|name| master.data_dir().join(name));
     fs::rename(server, &aside)?;
-    on(&master, &["cluster", "restore", &later, "--token", fs::read_to_string(aside.join("token"))?.trim()])?;
+    on(
+        &master,
+        &["cluster", "restore", "--replace", &later, "--token", fs::read_to_string(aside.join("token"))?.trim()],
+    )?;
     start(&mut master)?;
     ensure!(keys(&master)? == of_snapshot, "the master's CA has stayed");
     Ok(())
@@ -172,7 +176,7 @@ fn restore_twice(between_snapshots: &str, between_restores: &str) -> Result<[Vec
     let network = Network::new()?;
     let (mut master, later, [of_snapshot, of_master]) =
         rotate_on_both_sides(&network, between_snapshots, between_restores)?;
-    on(&master, &["cluster", "restore", &later])?;
+    on(&master, &["cluster", "restore", "--replace", &later])?;
     start(&mut master)?;
     Ok([of_snapshot, of_master, keys(&master)?])
 }
@@ -200,7 +204,7 @@ fn rotate_on_both_sides(
 
     master.kill()?;
     fs::remove_dir_all(master.data_dir().join("server"))?;
-    on(&master, &["cluster", "restore", &earlier, "--token", OLD_TOKEN])?;
+    on(&master, &["cluster", "restore", "--replace", &earlier, "--token", OLD_TOKEN])?;
     start(&mut master)?;
     let of_master = rotate(&mut master, between_restores)?;
     master.kill()?;

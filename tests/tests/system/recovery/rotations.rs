@@ -70,15 +70,15 @@ fn former_server_token_opens_nothing_that_was_made_after_its_rotation() -> Resul
         fs::read_dir(masters[1].data_dir().join("server/snapshots"))?.flatten().next().context("no snapshot")?;
     let (newest, spare) = (newest.path().display().to_string(), prepare(&network, 31, "spare", &[])?);
     for old in [former.as_str(), PRE_SHARED] {
-        fails(&spare, &["cluster", "restore", &newest, "--token", old], "cannot decrypt")?;
+        fails(&spare, &["cluster", "restore", "--test-copy", &newest, "--token", old], "cannot decrypt")?;
     }
-    on(&spare, &["cluster", "restore", &newest, "--token", &new])?;
+    on(&spare, &["cluster", "restore", "--test-copy", &newest, "--token", &new])?;
 
     // A restore of the older snapshot keeps the new token, and reports the root key that its Secrets need.
     masters.iter_mut().try_for_each(Machine::kill)?;
     let [first, ..] = &mut masters;
-    fails(first, &["cluster", "restore", &snapshot], "give it with --token")?;
-    on(first, &["cluster", "restore", &snapshot, "--token", &former])?;
+    fails(first, &["cluster", "restore", "--replace", &snapshot], "give it with --token")?;
+    on(first, &["cluster", "restore", "--replace", &snapshot, "--token", &former])?;
     start(first)?;
     ensure!(file(first, "token")? == new);
     eventually("the retired key is reported", WAIT_TIMEOUT, || contains(&problems(first)?, "rotate-root-key"))?;
@@ -170,9 +170,6 @@ fn upgrade_rotate_and_roll_back(masters: &mut [Machine; 3], old: &std::path::Pat
         masters[at].upgrade(binary()?)?;
         serves(&masters[at])?;
         if at == 0 {
-            eventually("an older master is named", WAIT_TIMEOUT, || {
-                fails(&masters[0], &ROTATE_ROOT_KEY, "upgrade it first")
-            })?;
             on(&masters[0], &["secrets-encrypt", "rotate-keys"])?;
             on(&masters[0], &["certificate", "rotate-service-account-key"])?;
         }

@@ -1,6 +1,7 @@
 //! Tests that no restore, reset or start ends a healthy cluster by mistake, or leaves a second one unnoticed.
 
 use std::fs;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use tests::{Machine, Network, binary, contains, eventually, released, run, xebec};
@@ -43,14 +44,17 @@ fn reset_master_makes_no_new_peer_ca_while_its_former_peers_run() -> Result<()> 
     Ok(())
 }
 
-/// Restores a snapshot of `original` on a spare machine under the original's name, and checks that this makes a copy.
+/// Restores a snapshot of `original` on a spare machine under the original's name, and checks that a test copy stays one.
 fn rehearse_beside(network: &Network, original: &mut Machine) -> Result<Machine> {
     let snapshot = on(original, &["snapshot", "save"])?;
     let token = fs::read_to_string(original.data_dir().join("server/token"))?;
     let mut spare = prepare(network, 31, "master-1", &[])?;
-    contains(&on(&spare, &["cluster", "restore", &snapshot, "--token", token.trim()])?, "runs a copy")?;
+    contains(
+        &on(&spare, &["cluster", "restore", &snapshot, "--test-copy", "--token", token.trim()])?,
+        "runs a test copy",
+    )?;
     // Neither silence nor a reset or a second test makes a copy the cluster.
-    for next in [&["cluster", "reset"][..], &["cluster", "restore", &snapshot], &[]] {
+    for next in [&["cluster", "reset"][..], &["cluster", "restore", "--test-copy", &snapshot], &[]] {
         original.host.set_plugged(false)?;
         start(&mut spare)?;
         original.host.set_plugged(true)?;
@@ -68,47 +72,119 @@ fn rehearse_beside(network: &Network, original: &mut Machine) -> Result<Machine>
 }
 
 #[test]
-fn restore_under_the_name_of_a_healthy_master_makes_a_copy() -> Result<()> {
+fn test_copy_under_the_name_of_a_healthy_master_leaves_it_alone() -> Result<()> {
     let network = Network::new()?;
     let mut original = master(network.host(11)?, "master-1", &[])?;
-    let copy = rehearse_beside(&network, &mut original)?;
+    let mut copy = rehearse_beside(&network, &mut original)?;
 
     // The copy's data does not turn the original into a copy.
     let snapshot = on(&copy, &["snapshot", "save"])?;
     original.kill()?;
-    on(&original, &["cluster", "restore", &snapshot])?;
+    copy.kill()?;
+    on(&original, &["cluster", "restore", "--replace", &snapshot])?;
     on(&copy, &["cluster", "promote"])?;
+    start(&mut copy)?;
+    copy.host.set_plugged(false)?;
     start(&mut original)?;
     ensure!(!xebec(&original.kubeconfig(), &["cluster", "settings"])?.contains("This cluster is a copy"));
+    copy.host.set_plugged(true)?;
     eventually("the promoted copy notices the original", WAIT_TIMEOUT, || {
         contains(&problems(&copy)?, "another cluster")
     })?;
     write(&original.kubectl()?, "beside-the-promoted-copy").map(drop)
 }
 
+/// The last release makes a copy of every recovery under a new name and address, and nodes may depend on that cluster.
 #[test]
-fn restore_under_the_name_of_a_healthy_master_of_the_last_release_makes_a_copy() -> Result<()> {
+fn copy_that_the_last_release_has_made_unasked_keeps_its_port_and_says_what_it_is() -> Result<()> {
     let (network, directory) = (Network::new()?, tempfile::tempdir()?);
     let Some(old) = released(&directory)? else {
         return Ok(());
     };
-    let mut original = prepare(&network, 11, "master-1", &[])?;
-    original.program = old;
-    start(&mut original)?;
-    rehearse_beside(&network, &mut original).map(drop)
+    let mut lost = prepare(&network, 11, "master-1", &[])?;
+    lost.program.clone_from(&old);
+    start(&mut lost)?;
+    let snapshot = on(&lost, &["snapshot", "save"])?;
+    let token = fs::read_to_string(lost.data_dir().join("server/token"))?;
+    let mut rescue = prepare(&network, 12, "rescue", &[])?;
+    let restore = ["cluster", "restore", &snapshot, "--token", token.trim()];
+    contains(&format!("{:?}", on(&rescue, &[&restore[..], &["--replace"]].concat())), "has a quorum")?;
+    lost.kill()?;
+    run(rescue.host.command(&old).args(restore).arg("--data-dir").arg(rescue.data_dir()), "")?.ok()?;
+    rescue.program.clone_from(&old);
+    start(&mut rescue)?;
+    let kubeconfig = directory.path().join("kubeconfig");
+    fs::copy(rescue.kubeconfig(), &kubeconfig)?;
+    rescue.upgrade(binary()?)?;
+    eventually("it says that it is a copy", WAIT_TIMEOUT, || contains(&problems(&rescue)?, "this cluster is a copy"))?;
+    xebec(&kubeconfig, &["status", "--check=api"])?;
+
+    // The last release starts on a restore that this one has made.
+    rescue.kill()?;
+    on(&rescue, &[&restore[..], &["--replace"]].concat())?;
+    rescue.program = old;
+    start(&mut rescue)?;
+    ensure!(!xebec(&kubeconfig, &["cluster", "settings"])?.contains("This cluster is a copy"));
+    Ok(())
 }
 
 #[test]
-fn restore_on_a_master_that_was_removed_while_it_was_off_makes_a_copy() -> Result<()> {
+fn one_of_three_masters_is_restored_neither_as_a_replacement_nor_as_a_copy_while_the_others_work() -> Result<()> {
     let network = Network::new()?;
-    let [first, mut second, mut retired] = three_masters(&network, &[])?;
+    let [first, mut second, mut third] = three_masters(&network, &[])?;
     let snapshot = on(&first, &["snapshot", "save"])?;
-    retired.kill()?;
-    eventually("it is removed", WAIT_TIMEOUT, || xebec(&first.kubeconfig(), &["member", "remove", "master-3"]))?;
-    contains(&on(&retired, &["cluster", "restore", &snapshot])?, "runs a copy")?;
-    start(&mut retired)?;
-    contains(&xebec(&retired.kubeconfig(), &["cluster", "settings"])?, "This cluster is a copy")?;
-    write(&second.kubectl()?, "after-the-rehearsal").map(drop)
+    third.kill()?;
+    for is_removed in [false, true] {
+        if is_removed {
+            eventually("it is removed", WAIT_TIMEOUT, || {
+                xebec(&first.kubeconfig(), &["member", "remove", "master-3"])
+            })?;
+        }
+        eventually("two masters work", WAIT_TIMEOUT, || write(&second.kubectl()?, &format!("removed-{is_removed}")))?;
+        for (purpose, reason) in [("--replace", "has a quorum"), ("--test-copy", "is the address of a master")] {
+            contains(&format!("{:?}", on(&third, &["cluster", "restore", &snapshot, purpose])), reason)?;
+        }
+    }
+    ensure!(!third.data_dir().join("server/replaced").exists(), "a refused restore has changed the master");
+    Ok(())
+}
+
+#[test]
+fn masters_that_were_restored_together_as_in_etcd_each_wait_for_replace_and_stay_one_cluster() -> Result<()> {
+    let network = Network::new()?;
+    let mut masters = three_masters(&network, &[])?;
+    let snapshot = on(&masters[0], &["snapshot", "save"])?;
+    masters.iter_mut().try_for_each(Machine::kill)?;
+    let urls = masters.each_ref().map(|master| format!("https://{}:2380", master.host.address));
+    let members = Vec::from_iter((1..).zip(&urls).map(|(number, url)| format!("master-{number}={url}"))).join(",");
+    for ((number, master), url) in (1..).zip(&mut masters).zip(&urls) {
+        let store = master.data_dir().join("server/store");
+        fs::remove_dir_all(&store)?;
+        let mut restore = Command::new(binary()?);
+        restore.args([
+            "snapshot",
+            "restore",
+            &snapshot,
+            "--initial-cluster",
+            &members,
+            "--initial-advertise-peer-urls",
+            url,
+        ]);
+        run(restore.arg(format!("--name=master-{number}")).arg("--data-dir").arg(store), "")?.ok()?;
+        master.spawn()?;
+        eventually("it waits", WAIT_TIMEOUT, || {
+            contains(&fs::read_to_string(master.log())?, "nobody has said what for")
+        })?;
+    }
+    // The last choice is made while the first two have a quorum.
+    for (at, master) in masters.iter().enumerate() {
+        on(master, &["cluster", "restore", "--replace"])?;
+        if at > 0 {
+            serves(master)?;
+        }
+    }
+    write(&masters[0].kubectl()?, "shared")?;
+    masters[2].kubectl()?.run("get configmap shared").map(drop)
 }
 
 #[test]
@@ -120,11 +196,13 @@ fn restore_is_undone_by_a_restore_of_the_replaced_store() -> Result<()> {
     let mut source = snapshot;
     for has_newer in [false, true] {
         first.kill()?;
-        let printed = on(&first, &["cluster", "restore", &source])?;
+        second.kill()?;
+        let printed = on(&first, &["cluster", "restore", "--replace", &source])?;
         let aside = printed.split(['/', ';']).skip_while(|part| *part != "replaced").nth(1).context("no folder")?;
         source = format!("replaced/{aside}");
         start(&mut first)?;
         ensure!(first.kubectl()?.try_run("get configmap newer", "")?.success == has_newer);
+        second.spawn()?;
         for other in [&mut second, &mut third] {
             stops_for_good(other)?;
             on(other, &["cluster", "rejoin"])?;
@@ -149,9 +227,9 @@ fn sole_master_without_its_store_founds_no_cluster_and_is_restored_from_a_replac
             .or_else(|error| if server.join(name).exists() { Err(error) } else { Ok(()) })?;
     }
     let refused = run(master.host.command("timeout").arg("60").arg(binary()?).args(&master.arguments), "")?;
-    contains(&refused.stderr, "`xebec cluster restore SNAPSHOT`")?;
+    contains(&refused.stderr, "`xebec cluster restore SNAPSHOT --replace`")?;
     ensure!(!refused.success && !server.join("store/store.json").exists());
-    on(&master, &["cluster", "restore", "replaced/by-hand"])?;
+    on(&master, &["cluster", "restore", "--replace", "replaced/by-hand"])?;
     start(&mut master)?;
     kubectl.run("get configmap kept")?;
     ensure!(write(&kubectl, "later")? > seen + 1_000_000, "the revision was not raised");
@@ -163,22 +241,18 @@ fn masters_that_were_each_restored_report_each_other_until_one_cluster_is_left()
     let network = Network::new()?;
     let mut masters = three_masters(&network, &[])?;
     let snapshot = on(&masters[0], &["snapshot", "save"])?;
-    let token = fs::read_to_string(masters[0].data_dir().join("server/token"))?;
     masters.iter_mut().try_for_each(Machine::kill)?;
-    let [first, second, third] = &mut masters;
+    let [first, second, _] = &mut masters;
     for master in [&mut *first, &mut *second] {
-        on(master, &["cluster", "restore", &snapshot])?;
+        on(master, &["cluster", "restore", "--replace", &snapshot])?;
+        start(master)?;
+        master.host.set_plugged(false)?;
     }
-    first.spawn()?;
-    start(second)?;
-    serves(first)?;
+    first.host.set_plugged(true)?;
+    second.host.set_plugged(true)?;
     for master in [&*first, &*second] {
         eventually("the other cluster is reported", WAIT_TIMEOUT, || contains(&problems(master)?, "another cluster"))?;
     }
-    // A test copy at a former master's address is no problem.
-    fs::remove_dir_all(third.data_dir().join("server"))?;
-    on(third, &["cluster", "restore", &snapshot, "--token", token.trim()])?;
-    start(third)?;
     second.kill()?;
     eventually("the problem ends", WAIT_TIMEOUT, || xebec(&first.kubeconfig(), &["status"]).map(drop))
 }

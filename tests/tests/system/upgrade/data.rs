@@ -73,6 +73,14 @@ fn master_data_and_snapshot_written_by_version_0_6_keep_their_journal_and_kubern
     })
 }
 
+#[test]
+fn master_data_and_snapshot_written_by_version_0_7_keep_their_journal_and_kubernetes_version() -> Result<()> {
+    opens_with_its_snapshot("84b4d69f", |kubectl| {
+        contains(&kubectl.run("get --raw /version")?, "v1.37.")?;
+        recorded_deletion_is_undone(kubectl)
+    })
+}
+
 fn recorded_deletion_is_undone(kubectl: &Kubectl) -> Result<()> {
     xebec(kubectl.kubeconfig(), &["undo", "-n=harbour", "secret/deleted", "--yes"])?;
     kubectl.run("get secret deleted -n harbour").map(drop)
@@ -88,7 +96,7 @@ fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()
         let kubectl = cluster.kubectl()?;
         everything_is_there(&kubectl, release)?;
         let settings = kubectl.run("get configmap xebec-config -n kube-system -o yaml")?;
-        ensure!(!settings.contains("vxlan"), "only a new cluster gets VXLAN: {settings}");
+        ensure!(settings.contains("vxlan") == (release == "84b4d69f"), "VXLAN is the default of 0.7: {settings}");
         verify(&kubectl)?;
         kubectl.run("delete boats.harbour.example --all -n harbour --timeout=60s")?;
     }

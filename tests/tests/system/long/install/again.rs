@@ -234,7 +234,7 @@ fn installation_with_join_fails_on_a_restored_copy_of_that_cluster() -> Result<(
     original.run("xebec install server --disable-agent; xebec snapshot save saved")?;
     copy.give(&original.home().join("saved"))?;
     copy.give(&original.path("/var/lib/xebec/server/token"))?;
-    copy.run(r#"xebec cluster restore saved --token "$(cat token)""#)?;
+    copy.run(r#"xebec cluster restore saved --test-copy --token "$(cat token)""#)?;
     let join = format!("xebec install server --disable-agent --join https://{}:6443", original.host.address);
     contains(&copy.fail(&join)?, "in another cluster")?;
     contains(&copy.fail("xebec check")?, "xebec cluster rejoin")

@@ -94,8 +94,10 @@ fn restore(operator: &mut Operator, [first, second, third]: &[FreshMachine; 3]) 
     first.kubectl("create configmap later")?;
     // A bad file stops nothing.
     let before = first.invocation()?;
-    let printed = first.fail("head -c 4096 snapshot >cut; xebec cluster restore cut")?;
+    let printed = first.fail("head -c 4096 snapshot >cut; xebec cluster restore cut --replace")?;
     contains(&printed, "nothing was restored")?;
+    contains(&first.fail("xebec cluster restore snapshot")?, "xebec cluster restore snapshot --replace")?;
+    contains(&first.fail("xebec cluster restore snapshot --test-copy")?, "xebec cluster promote")?;
     ensure!(first.invocation()? == before);
 
     operator.follow(first, BACKUPS, "Restore", 0)?;
@@ -139,7 +141,7 @@ fn restore_elsewhere(operator: &mut Operator, [first, second, new]: &[FreshMachi
     operator.follow(first, BACKUPS, "Take a snapshot now", 1)?;
     new.give(&first.home().join("snapshot"))?;
     first.run("systemctl stop xebec-server")?;
-    contains(&new.fail("xebec cluster restore snapshot")?, "give it with --token")?;
+    contains(&new.fail("xebec cluster restore snapshot --replace")?, "give it with --token")?;
     operator.follow(new, BACKUPS, "On another machine", 0)?;
     contains(&new.run("kubectl get secret kept -o 'jsonpath={.data.k}'")?, "dg==")?;
     eventually("the master that is left over stops", WAIT_TIMEOUT, || {

@@ -27,8 +27,8 @@ fn store_data_and_snapshots_written_by_version_0_1_open_with_all_their_keys() ->
 }
 
 #[test]
-fn store_data_written_by_versions_0_3_to_0_6_opens_with_all_its_keys_and_etcd_users() -> Result<()> {
-    for release in ["118910e", "6a710e88", "48be6ec9", "b104d60b"] {
+fn store_data_written_by_versions_0_3_to_0_7_opens_with_all_its_keys_and_etcd_users() -> Result<()> {
+    for release in ["118910e", "6a710e88", "48be6ec9", "b104d60b", "84b4d69f"] {
         let directory = data_of(release)?;
         has_all_keys(&directory.path().join("store"), release, " --user=root:example")?;
     }
