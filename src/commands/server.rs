@@ -139,9 +139,8 @@ pub async fn run(mut args: ServerArgs) -> Result<()> {
     let bootstrap = match begun {
         Begun::Open(bootstrap) => bootstrap,
         Begun::Waiting(reason) => {
-            drop(used);
             return tokio::select! {
-                () = masters::await_purpose(&reason, &resolved.health) => Err(process::restart()),
+                () = masters::await_purpose(&reason, &resolved.health, used) => Err(process::restart()),
                 () = signals.received() => Ok(()),
             };
         }

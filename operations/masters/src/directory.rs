@@ -12,7 +12,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use raft_store::StoppedMember;
+use raft_store::{OpenError, RestoreError, StoppedMember};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -207,8 +207,11 @@ impl MasterDirectory {
     /// Completes an interrupted restore or rejoin, and reads the directory of a stopped master with its store. This blocks.
     pub(crate) fn read_stopped(server: &Path) -> Result<Self> {
         staging::finish(server)?;
-        // Whoever opens a damaged store reports that.
-        let member = StoppedMember::open_if_restored(&server.join(STORE)).ok().flatten();
+        let member = match StoppedMember::open_if_restored(&server.join(STORE)) {
+            Err(error @ RestoreError::Open(OpenError::Locked { .. })) => return Err(error.into()),
+            // Whoever opens a damaged store reports that.
+            opened => opened.ok().flatten(),
+        };
         let unstarted = match &member {
             None => None,
             Some(member) => match (member.predecessor()?, member.members().len() > 1) {

@@ -1,5 +1,6 @@
 //! Takes a master from its directory to the point at which its store can open, by the plan for a start.
 
+use std::fs::File;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -79,8 +80,8 @@ pub async fn begin(
 }
 
 /// Waits until a command has changed the directory of a master whose store was restored for no stated purpose. That command needs the
-/// data directory's lock, so the caller must not hold it.
-pub async fn await_purpose(reason: &Rejection, health: &Health) {
+/// data directory's `lock`, which is released.
+pub async fn await_purpose(reason: &Rejection, health: &Health, lock: File) {
     let server = &reason.server;
     let restore = command_line(server, "restore");
     health.check("restored-store", "").fail_with_fix(
@@ -95,6 +96,7 @@ pub async fn await_purpose(reason: &Rejection, health: &Health) {
         (directory.store, directory.restoring, directory.rejoin)
     };
     let before = read();
+    drop(lock);
     while read() == before {
         health::tick(POLL).await;
     }

@@ -128,10 +128,9 @@ impl StoppedMember {
     /// Opens a stopped member's data only if it is of a cluster that a restore or `--force-new-cluster` has created, and in which no
     /// member has run yet.
     ///
-    /// For any other data it returns `None` and writes nothing, so the call works on a full disk. Any defects of that data are left for
-    /// [`crate::Store::open`] to report.
+    /// For any other data it returns `None` and writes nothing, so the call works on a full disk. It fails if the data is in use or damaged.
     pub fn open_if_restored(path: &Path) -> Result<Option<Self>, RestoreError> {
-        let Ok(Some(data_dir)) = DataDir::open_existing(path) else {
+        let Some(data_dir) = DataDir::open_existing(path)? else {
             return Ok(None);
         };
         let own = data_dir.identity.member_id;
@@ -141,9 +140,10 @@ impl StoppedMember {
         let flushed = Engine::open_read_only(&data_dir.state()).ok().flatten();
         let stored = flushed.and_then(|state| load_applied(&state).ok());
         drop(data_dir);
-        if !stored.is_some_and(|(_, stored)| is_restored(stored.membership())) || Self::verify(path).is_err() {
+        if !stored.is_some_and(|(_, stored)| is_restored(stored.membership())) {
             return Ok(None);
         }
+        Self::verify(path)?;
         // The log may know better.
         Ok(Some(Self::open(path)?).filter(|member| is_restored(&member.membership)))
     }

@@ -235,6 +235,9 @@ fn restore(
     facts: RestoreFacts<'_>,
     around: Surroundings<'_>,
 ) -> Result<Vec<Step>, Reason> {
+    if facts.is_in_place && !directory.awaits_purpose() {
+        return Err(Reason::NoBackup);
+    }
     let is_original = facts.has_same_keys && !directory.copy.exists();
     let succession = facts.succession(directory);
     let mut steps = Vec::new();

@@ -25,6 +25,7 @@ pub(crate) enum Reason {
     SecondReset { api: String },
     DamagedNotice(String),
     NoPurpose,
+    NoBackup,
     OriginalHasQuorum { peer_urls: Vec<String> },
     ResetBesideQuorum { peer_urls: Vec<String> },
     CopyAtMastersAddress(IpAddr),
@@ -82,6 +83,7 @@ impl fmt::Display for Rejection {
                 "cannot read {server}/{LEFT_OUT}, which says that the cluster was restored or reset without this master ({cause}): \
                  run `{rejoin} --join https://MASTER:6443` here. If that cluster is lost too, delete the file"),
             Reason::NoPurpose => format!("the datastore was restored, and nobody has said what for.\n{}", purpose_commands(&restore)),
+            Reason::NoBackup => "specify a FILE, or --to-time: this master's datastore awaits no decision".to_owned(),
             Reason::OriginalHasQuorum { peer_urls } => format!(
                 "--replace is refused, because the cluster has a quorum at {}: it would lose every write since the backup. To replace \
                  only this master, {one_master}; a new machine joins with `xebec install server --join`. To take the whole cluster \

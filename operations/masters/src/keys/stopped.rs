@@ -246,7 +246,7 @@ pub fn for_restore(
     let held = if is_new_test { Held::none() } else { Held::read(server, own, current, snapshot.bundle().token())? };
     let plan = held.decide(held.store(), Occasion::Restore(&snapshot.opened.keys)).map_err(|rejection| {
         anyhow!(
-            "nothing was restored: {rejection}. Restore on another master. To take all keys from the snapshot instead, stop all masters, \
+            "{rejection}. Restore on another master. To take all keys from the snapshot instead, stop all masters, \
              move {} away, restore again with the server token as --token, and repeat every rotation since the snapshot. The moved \
              directory has the file `token`, and by default your snapshots and manifests",
             server.display()

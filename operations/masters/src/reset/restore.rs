@@ -88,12 +88,8 @@ impl Restore {
 
     /// Prepares a restore like [`Self::prepare`], but from the store that `xebec snapshot restore` has put in place.
     pub fn prepare_in_place(server: &Path, token: Option<&Token>) -> Result<Self> {
-        ensure!(
-            MasterDirectory::read_stopped(server)?.awaits_purpose(),
-            "specify a FILE, or --to-time: {} has no datastore that `xebec snapshot restore` has just made",
-            server.display()
-        );
-        let staged = Self::stage(server, token, |store| copy_stopped(&server.join(STORE), store))?;
+        let unpack = |store: &Path| copy_stopped(&server.join(STORE), store).context("specify a FILE, or --to-time");
+        let staged = Self::stage(server, token, unpack)?;
         Ok(Self { is_in_place: true, ..staged })
     }
 
@@ -175,44 +171,72 @@ impl Restore {
 
     /// Replaces the store of the stopped master with the restored one.
     pub fn commit(self, intent: Intent) -> Result<Recovered> {
-        let (server, staged) = (&*self.server, self.staging.path());
-        let directory = MasterDirectory::read_stopped(server)?;
-        let current = StoppedMember::open_accepting_loss(&server.join(STORE)).ok();
-        let current = if directory.awaits_purpose() { None } else { current };
-        let is_of_copy = self.settings.as_ref().is_some_and(|record| record.original.is_some());
-        let keys = keys::for_restore(server, current.as_ref(), &self.keys, is_of_copy)?;
-        let previous = current.as_ref().and_then(|current| PreviousCluster::of(current).ok());
-        let (plan, survey) = self
-            .plan(&directory, intent, previous.as_ref(), keys.is_same_cluster, keys.bundle())
-            .context("nothing was restored")?;
+        let (plan, survey, member) = self.take_over(intent).context("nothing was restored")?;
+        let aside = Work { server: &self.server, staging: Some(self.staging), member }.perform(&plan.steps)?;
+        Decision::complete(&self.server)?;
+        Ok(Recovered { aside, others: survey.describe(&plan, intent.has_address) })
+    }
 
-        let current = if keys.is_same_cluster { current } else { None };
-        let seen = current.as_ref().map_or(0, StoppedMember::revision);
-        let has_run =
-            keys.is_same_cluster && !directory.copy.exists() && LastStart::read(server) != LastStart::Restored;
+    /// Plans the restore, and takes over what outlasts it from the master. Its store must be closed again before another takes its path.
+    fn take_over(&self, intent: Intent) -> Result<(Plan, Survey, NewMember)> {
+        let server = &*self.server;
+        let directory = MasterDirectory::read_stopped(server)?;
+        let current = if directory.awaits_purpose() {
+            None
+        } else {
+            StoppedMember::open_accepting_loss(&server.join(STORE)).ok()
+        };
+        let keys = keys::for_restore(server, current.as_ref(), &self.keys, self.is_of_copy())?;
+        let previous = current.as_ref().and_then(|current| PreviousCluster::of(current).ok());
+        let (plan, survey) = self.plan(&directory, intent, previous.as_ref(), keys.is_same_cluster, keys.bundle())?;
+
+        let current = if keys.is_same_cluster { current.as_ref() } else { None };
+        let is_own = intent.purpose == Purpose::Replace
+            && keys.is_same_cluster
+            && !directory.copy.exists()
+            && LastStart::read(server) != LastStart::Restored;
         if keys.is_same_cluster {
             Known::read(server)?;
         }
-        keys.commit(server, &staged)?;
-        let mut record = match current {
-            Some(current) if has_run && intent.purpose == Purpose::Replace => {
-                Known::learn(server, &current);
-                // The settings of a test copy lack the original's addresses. Damaged ones leave the snapshot's in place.
-                match settings::Record::of(&current) {
-                    Ok(Some(held)) if seen >= self.revision || is_of_copy => {
-                        Some(held.carried_over(self.settings.clone(), Timestamp::now()))
-                    }
-                    _ => self.settings.clone(),
-                }
+        keys.commit(server, &self.staging.path())?;
+        let settings = match current {
+            Some(current) if is_own => {
+                Known::learn(server, current);
+                self.newer_settings(current)
             }
-            _ => settings::restored(
-                server,
-                &staged,
-                self.settings.clone(),
-                has_run && intent.purpose == Purpose::Replace,
-            )?,
+            _ => settings::restored(server, &self.staging.path(), self.settings.clone(), is_own)?,
         };
-        match (intent.purpose, &mut record) {
+        Known::keep_if_valid(server, &keys)?;
+        let member = NewMember {
+            // The first start publishes the member's name and address.
+            own: Member { name: PLACEHOLDER.to_owned(), ..Member::default() },
+            seen: current.map_or(0, StoppedMember::revision),
+            settings: self.settings_for(intent.purpose, settings)?,
+        };
+        Ok((plan, survey, member))
+    }
+
+    fn is_of_copy(&self) -> bool {
+        self.settings.as_ref().is_some_and(|record| record.original.is_some())
+    }
+
+    /// Returns the settings of the `current` store, unless those are older than the snapshot's or damaged. Those of a test copy never win,
+    /// because they lack the original's addresses.
+    fn newer_settings(&self, current: &StoppedMember) -> Option<settings::Record> {
+        match settings::Record::of(current) {
+            Ok(Some(held)) if current.revision() >= self.revision || self.is_of_copy() => {
+                Some(held.carried_over(self.settings.clone(), Timestamp::now()))
+            }
+            _ => self.settings.clone(),
+        }
+    }
+
+    fn settings_for(
+        &self,
+        purpose: Purpose,
+        mut settings: Option<settings::Record>,
+    ) -> Result<Option<settings::Record>> {
+        match (purpose, &mut settings) {
             (Purpose::Replace, None) => {}
             (Purpose::Replace, Some(record)) => record.promote("restore", Timestamp::now())?,
             (Purpose::TestCopy, record) => {
@@ -220,12 +244,6 @@ impl Restore {
                 record.get_or_insert(defaults).become_copy(self.original(), Timestamp::now());
             }
         }
-        Known::keep_if_valid(server, &keys)?;
-        // The first start publishes the member's name and address.
-        let own = Member { name: PLACEHOLDER.to_owned(), ..Member::default() };
-        let member = NewMember { own, seen, settings: record };
-        let aside = Work { server, staging: Some(self.staging), member }.perform(&plan.steps)?;
-        Decision::complete(server)?;
-        Ok(Recovered { aside, others: survey.describe(&plan, intent.has_address) })
+        Ok(settings)
     }
 }

@@ -145,6 +145,7 @@ fn one_of_three_masters_is_restored_neither_as_a_replacement_nor_as_a_copy_while
             contains(&format!("{:?}", on(&third, &["cluster", "restore", &snapshot, purpose])), reason)?;
         }
     }
+    contains(&format!("{:?}", on(&third, &["cluster", "restore", "--replace"])), "specify a FILE")?;
     ensure!(!third.data_dir().join("server/replaced").exists(), "a refused restore has changed the master");
     Ok(())
 }

@@ -184,6 +184,10 @@ fn for_each_restore(purpose: Purpose, check: impl Fn(&Machine, RestoreFacts<'_>,
                 is_in_place,
                 was_ready,
             };
+            if is_in_place && !lacks_purpose(&machine.directory) {
+                assert!(machine.plan(Command::Restore(facts), SILENT).is_err(), "{machine:?}");
+                continue;
+            }
             for place in PLACES {
                 let steps = machine.plan(Command::Restore(facts), place).ok().map(|plan| plan.steps);
                 // A kill before the last step leaves the directory as it was.

@@ -93,11 +93,9 @@ fn settings_are_read_from_the_field_in_which_versions_0_5_and_0_6_store_them() {
 
 #[test]
 fn restore_sets_the_kubernetes_version_to_that_of_the_snapshot() {
-    let stored = |record: &Record| bytes::Bytes::from(serde_json::to_vec(record).unwrap());
     let raised = changed(implied(), NEW, "abc");
     for (current, snapshot, expected) in [(&raised, None, OLD), (&implied(), Some(&raised), NEW)] {
-        let json = crate::settings::carried_over(&stored(current), snapshot.map(stored)).unwrap();
-        let record: Record = serde_json::from_slice(&json).unwrap();
+        let record = current.clone().carried_over(snapshot.cloned(), Timestamp::UNIX_EPOCH);
         assert_eq!(record.settings.kubernetes_version, expected);
         assert!(record.rollout.is_empty());
     }
