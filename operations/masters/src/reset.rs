@@ -67,6 +67,7 @@ pub fn reset(server: &Path, assurance: Assurance) -> Result<Option<Recovered>> {
     }
     let stopped = StoppedMember::open_accepting_loss(&store)?;
     let current = PreviousCluster::of(&stopped)?;
+    refuse_clone(&current.own)?;
     let keys = keys::for_reset(server, &stopped);
     drop(stopped);
     // A rejection says more than lost keys do.
@@ -75,7 +76,6 @@ pub fn reset(server: &Path, assurance: Assurance) -> Result<Option<Recovered>> {
     let (plan, survey) = Survey::and_plan(&directory, command, &bundle, |_| false).context(UNCHANGED)?;
     let is_reset = plan.succession().is_some();
     if is_reset {
-        refuse_clone(&current.own)?;
         keys.context(UNCHANGED)?.apply(server)?;
     }
     let aside = Work::in_place(server, current.own).perform(&plan.steps)?;

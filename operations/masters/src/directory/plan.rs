@@ -298,8 +298,7 @@ fn reset(
     refuse_second_reset(directory)?;
     let has_quorum = assurance.had_quorum || around.quorums.values().any(|cluster| *cluster == current.id);
     if has_quorum && !assurance.was_ready && !assurance.accepts_loss {
-        let peer_urls = current.peer_urls().filter(|url| !current.own.peer_urls.contains(url)).collect();
-        return Err(Reason::ResetBesideQuorum { peer_urls });
+        return Err(Reason::ResetBesideQuorum);
     }
     let mut succession = Succession::default().and_own(directory, Some(current));
     succession.peer_urls.retain(|url| !current.own.peer_urls.contains(url));

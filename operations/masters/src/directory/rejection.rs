@@ -27,7 +27,7 @@ pub(crate) enum Reason {
     NoPurpose,
     NoBackup,
     OriginalHasQuorum { peer_urls: Vec<String> },
-    ResetBesideQuorum { peer_urls: Vec<String> },
+    ResetBesideQuorum,
     CopyAtMastersAddress(IpAddr),
     CopyOnMaster,
     PromotionWithPeers,
@@ -89,10 +89,9 @@ impl fmt::Display for Rejection {
                  only this master, {one_master}; a new machine joins with `xebec install server --join`. To take the whole cluster \
                  back to the backup, first stop the other masters (`systemctl stop xebec-server`) and a witness, and restore again",
                 peer_urls.join(", ")),
-            Reason::ResetBesideQuorum { peer_urls } => format!(
-                "this master was not ready, but its cluster has a quorum at {}. A reset would stop those masters, and lose their \
-                 newer writes. Start this master, or {one_master}. To reset anyway, run `xebec cluster reset --accept-data-loss`",
-                peer_urls.join(", ")),
+            Reason::ResetBesideQuorum => format!(
+                "this master was not ready, but its cluster has a quorum. A reset would stop the other masters, and lose their \
+                 newer writes. Start this master, or {one_master}. To reset anyway, run `xebec cluster reset --accept-data-loss`"),
             Reason::CopyAtMastersAddress(address) => format!(
                 "a test copy cannot run here, because {address} is the address of a master of the original: use a machine with \
                  another address. If the original is lost, restore with --replace, or make an existing copy the cluster with \
