@@ -21,7 +21,11 @@ pub enum Error {
     #[error("{0} holds the backup of another cluster: give each cluster a folder of its own")]
     OtherCluster(String),
     #[error(
-        "a restore of this cluster has begun timeline {0}, which --to-time now reads: if this cluster is the one to keep, stop the other, and restart this master"
+        "the backup ends with timeline {0}, which a later restore or reset of this cluster has begun: if that has replaced this master, run `xebec cluster rejoin` here, and otherwise give this cluster's backup another folder"
+    )]
+    Replaced(u32),
+    #[error(
+        "another master of this cluster has begun timeline {0}, which --to-time now reads: if this cluster is the one to keep, stop the other, and restart this master"
     )]
     Superseded(u32),
     #[error("{0} holds no snapshot of a continuous backup")]

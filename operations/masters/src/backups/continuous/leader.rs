@@ -16,7 +16,8 @@ use super::segment::{Change, Segment};
 use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 use crate::json_key;
 
-const KUBE_SYSTEM: Bytes = Bytes::from_static(b"/registry/namespaces/kube-system");
+/// The key of the namespace whose UID identifies a cluster.
+pub const KUBE_SYSTEM: Bytes = Bytes::from_static(b"/registry/namespaces/kube-system");
 
 impl Backup {
     pub(super) async fn lead(&self) {
@@ -67,12 +68,19 @@ impl Backup {
         both.map(|(never, _)| never)
     }
 
+    /// Returns the archive's snapshots, unless they are of another cluster or end with those of this cluster's successor.
     pub(super) async fn own_snapshots(&self, owner: &str) -> Result<Vec<SnapshotName>, Error> {
         let all = self.archive.snapshots().await?;
-        if all.iter().all(|name| name.owner == owner) {
-            Ok(all)
-        } else {
-            Err(Error::OtherCluster(self.archive.to_string()))
+        if all.iter().any(|name| name.owner != owner) {
+            return Err(Error::OtherCluster(self.archive.to_string()));
+        }
+        // Every restore and reset raises the revision above all that the former cluster can reach.
+        let status = self.store.status();
+        match all.last() {
+            Some(last) if last.timeline.cluster_id != status.cluster_id && last.revision > status.revision => {
+                Err(Error::Replaced(last.timeline.number))
+            }
+            _ => Ok(all),
         }
     }
 
