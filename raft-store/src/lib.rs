@@ -91,7 +91,7 @@ pub use restore::{
     Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, force_new_cluster,
     force_new_cluster_accepting_loss, restore, restore_and_advance, restore_with, snapshot_status,
 };
-pub use snapshot::{SnapshotError, SnapshotStream};
+pub use snapshot::{SnapshotError, SnapshotLookup, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};
 pub use survey::{MemberSurvey, survey};
 pub use types::*;

@@ -9,6 +9,7 @@ mod file;
 mod format;
 mod fuzzing;
 mod load;
+mod lookup;
 mod receive;
 mod source;
 
@@ -16,6 +17,7 @@ pub use file::verify;
 pub use format::{Header, decode_foreign_block, encode_rows};
 pub use fuzzing::{fix_checksums, sample_file};
 pub use load::load;
+pub use lookup::SnapshotLookup;
 pub use receive::{Received, Receiver};
 pub use source::{References, SnapshotStream, Source};
 

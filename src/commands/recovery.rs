@@ -81,21 +81,19 @@ async fn prepare(
     if s3.is_given()
         && let Some(bucket) = master.bucket(s3)?
     {
-        let name = file.to_string_lossy();
-        let mut all = bucket.list().await?.into_iter();
-        let saved = all.rfind(|saved| saved.name == name || name == "latest" && saved.is_snapshot());
-        let saved = saved.with_context(|| format!("{bucket} has no snapshot {name:?}: see `xebec snapshot list`"))?;
-        println!("Downloading {bucket}/{}.", saved.name);
+        let name = super::snapshot::find_in_bucket(&bucket, &file.to_string_lossy()).await?;
+        println!("Downloading {bucket}/{name}.");
         atomic_file::private_folder(&server)?;
-        bucket.download(&saved.name, &downloaded).await?;
+        bucket.download(&name, &downloaded).await?;
         file.clone_from(&downloaded);
     }
+    let source = file.clone();
     let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref(), accepts_loss)).await?;
     if s3.is_given() {
         atomic_file::remove(&downloaded)?;
     }
     let prepared = prepared?;
-    newer::check(master, s3, prepared.revision()).await?;
+    newer::check(master, s3, &source, prepared.revision()).await?;
     Ok(prepared)
 }
 

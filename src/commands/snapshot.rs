@@ -1,5 +1,6 @@
 //! `xebec snapshot`: saves, inspects and restores backups.
 
+mod latest;
 mod list;
 mod moment;
 mod of_master;
@@ -22,6 +23,7 @@ use super::local_master::LocalMaster;
 use crate::cli::snapshot::{
     ClientTlsArgs, FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
+pub(super) use latest::find as find_in_bucket;
 pub(super) use moment::restore_moment;
 pub(super) use of_master::save_local;
 
@@ -63,7 +65,8 @@ async fn save(given: SaveArgs, name_file: fn(&Path)) -> Result<()> {
     let args = of_master::fill_in(given.clone()).await?;
     let file = args.file.as_deref().context("specify the FILE to save to")?;
     let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
-    let login = args.user.as_deref().map(|user| etcd_client::login(user, args.password.as_deref())).transpose()?;
+    let user = args.user.as_deref().filter(|user| !user.is_empty());
+    let login = user.map(|user| etcd_client::login(user, args.password.as_deref())).transpose()?;
     let status = download(url, &args.tls, login, file).await?;
     eprintln!("Snapshot saved at {}: revision {}, {}", file.display(), status.revision, human(status.total_size));
     if given.file.is_none() {
@@ -92,8 +95,14 @@ async fn download(
     let channel = etcd_client::connect(url, tls).await?;
     let mut request = tonic::Request::new(pb::SnapshotRequest {});
     if let Some(login) = login {
-        let response = AuthClient::new(channel.clone()).authenticate(login).await.context("--user")?;
-        request.metadata_mut().insert("token", response.into_inner().token.parse()?);
+        match AuthClient::new(channel.clone()).authenticate(login).await {
+            // As etcdctl does.
+            Err(status) if status.message().ends_with("authentication is not enabled") => {}
+            response => {
+                let token = response.context("--user")?.into_inner().token;
+                request.metadata_mut().insert("token", token.parse()?);
+            }
+        }
     }
     let response = MaintenanceClient::new(channel).snapshot(request).await;
     let stream = response.context("the snapshot request failed")?.into_inner();

@@ -110,6 +110,11 @@ impl Reader<VecDeque<u8>> {
         self.blocks.size
     }
 
+    /// Returns the snapshot's header, once it has arrived.
+    pub fn header(&self) -> Option<&Header> {
+        self.summary.as_ref().map(|summary| &summary.header)
+    }
+
     /// Adds the next bytes of the snapshot, and reads the blocks that they complete.
     pub fn push(&mut self, chunk: &[u8], take: &mut TakeRows<'_>) -> Result<(), SnapshotError> {
         self.blocks.file.extend(chunk);

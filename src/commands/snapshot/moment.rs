@@ -15,6 +15,7 @@ pub async fn restore_moment<T: Send + 'static>(
     restore: impl FnOnce(&Moment) -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let archive = archive.context("--to-time needs --continuous-backup-dir, or the --etcd-s3 flags")?;
+    super::latest::check_target(&archive, target).await?;
     atomic_file::private_folder(&std::path::absolute(download)?.with_file_name(""))?;
     let restored = async {
         let moment = Moment::fetch(&archive, target, download).await?;

@@ -8,6 +8,7 @@ mod import;
 mod join;
 mod kubeadm;
 mod kubernetes_version;
+mod latest;
 mod pre_shared_token;
 mod quota;
 mod s3;

@@ -3,6 +3,7 @@
 mod transport;
 
 use std::fmt;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -243,16 +244,15 @@ impl Bucket {
 
     /// Downloads the snapshot `name` to `file`. The file gets its final name only after its checksums were verified.
     pub async fn download(&self, name: &str, file: &Path) -> Result<()> {
-        let key = &self.key(name)?;
         let failed = || format!("cannot download {self}/{name}");
-        let size = self.client.head(key).await.map_err(brief).with_context(failed)?.size;
+        let size = self.client.head(&self.key(name)?).await.map_err(brief).with_context(failed)?.size;
         let starts = stream::iter((0..size).step_by(PART_BYTES as usize));
-        let parts = starts.then(|start| async move {
-            let range = start..size.min(start + PART_BYTES);
-            self.client.get_range(key, range).await.map_err(brief)
-        });
-        let downloaded = super::save(file, Box::pin(parts)).await.map(drop);
-        downloaded.with_context(failed)
+        let parts = starts.then(|start| self.read_range(name, start..size.min(start + PART_BYTES)));
+        super::save(file, Box::pin(parts)).await.map(drop).with_context(failed)
+    }
+
+    pub async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        self.client.get_range(&self.key(name)?, range).await.map_err(brief)
     }
 
     pub async fn delete(&self, name: &str) -> Result<()> {

@@ -29,6 +29,7 @@ use crate::copy;
 pub use archive::Archive;
 use changes::Position;
 pub use error::Error;
+pub use leader::KUBE_SYSTEM;
 pub use moment::{Moment, Target, Window, windows};
 use names::Timeline;
 pub(super) use progress::Progress;

@@ -171,6 +171,8 @@ fn starts(all: &[SnapshotName], target: Target) -> Vec<&SnapshotName> {
 /// start of the period, and all changes from then until its end.
 pub struct Window {
     pub timeline: u32,
+    /// The UID of the cluster's namespace `kube-system`.
+    pub owner: String,
     pub from: Timestamp,
     pub to: Timestamp,
     /// The store's revision at the time `to`, which ends this period of the backup archive.
@@ -195,6 +197,7 @@ pub async fn windows(archive: &Archive) -> Result<Vec<Window>, Error> {
         covered = Some((start.timeline, reached));
         windows.push(Window {
             timeline: start.timeline.number,
+            owner: start.owner.clone(),
             from: start.time,
             to: to.max(start.time),
             revision: reached,
