@@ -112,7 +112,7 @@ pub struct SaveArgs {
     #[arg(long, value_name = "URL", requires = "file")]
     pub endpoints: Option<String>,
     /// User of `xebec store` or etcd to log in as, who needs the role root.
-    #[arg(long, value_name = "NAME[:PASSWORD]", requires = "endpoints")]
+    #[arg(long, value_name = "NAME[:PASSWORD]", env = "ETCDCTL_USER", hide_env_values = true)]
     pub user: Option<String>,
     /// Password of --user. Prefer the environment variable to the flag.
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]

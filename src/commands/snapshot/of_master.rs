@@ -40,6 +40,8 @@ pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
         data_dir: None,
         endpoints: Some(endpoint),
         tls: tls(&master),
+        // A master's datastore has no users.
+        user: None,
         ..args
     })
 }

@@ -108,6 +108,12 @@ fn snapshot_save_logs_in_and_restore_takes_the_flags_of_etcdutl() -> Result<()> 
     ] {
         contains(&snapshot(&format!("{save} --user={user}"), password)?.stderr, expect)?;
     }
+    let open = StoreProcess::start(Program::Xebec, &[CHEAP])?;
+    for port in [store.port(), open.port()] {
+        let mut command = Command::new(binary()?);
+        command.args(["snapshot", "save", "file", &format!("--endpoints=127.0.0.1:{port}")]);
+        run(command.current_dir(store.directory()).env("ETCDCTL_USER", "root:r"), "")?.ok()?;
+    }
     let restored = snapshot("restore file --wal-dir=wal", "")?;
     contains(&restored.stderr, "--wal-dir has no effect")?;
     restored.ok().map(drop)
