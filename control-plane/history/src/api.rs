@@ -235,6 +235,9 @@ pub struct Step {
     /// the same form.
     pub object: String,
     pub note: String,
+    /// Whether the step is skipped although the object is then not as the user has asked for.
+    #[serde(default, rename = "heldBack", skip_serializing_if = "std::ops::Not::not")]
+    pub held_back: bool,
     /// The reason why this undo step's write failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
@@ -265,6 +268,9 @@ pub struct Plan {
     /// Whether the journal lacks some of the objects that a deletion has removed, so that the undo cannot restore them.
     #[serde(default)]
     pub incomplete: bool,
+    /// Whether the plan leaves out changes of its period because they followed an earlier undo.
+    #[serde(default, rename = "endsEarly")]
+    pub ends_early: bool,
     /// Whether a conflict keeps the undo from running.
     pub blocked: bool,
 }

@@ -248,6 +248,7 @@ impl<'a> Undo<'a> {
             steps,
             warnings,
             incomplete: self.request.is_incomplete,
+            ends_early: self.request.ends_early,
             blocked,
         })
     }

@@ -14,6 +14,7 @@ use crate::journal::Entry;
 pub(super) struct Decision {
     pub effect: Effect,
     pub note: String,
+    pub held_back: bool,
     /// The body of the API request that carries out the decision.
     pub body: Value,
     pub marks: api_server::Undo,
@@ -21,14 +22,19 @@ pub(super) struct Decision {
 
 impl Decision {
     pub fn new(effect: Effect, note: impl Into<String>) -> Self {
-        Self { effect, note: note.into(), body: Value::Null, marks: api_server::Undo::default() }
+        Self { effect, note: note.into(), held_back: false, body: Value::Null, marks: api_server::Undo::default() }
     }
 
     /// Creates a decision to write `body`. The object keeps the field managers in the `managedFields` of `body`, so that their next apply
     /// causes no conflict.
     pub fn write(effect: Effect, body: Value) -> Self {
         let marks = api_server::Undo { keeps_managers: true, ..Default::default() };
-        Self { effect, note: String::new(), body, marks }
+        Self { effect, note: String::new(), held_back: false, body, marks }
+    }
+
+    /// Creates a decision to skip a write that the user has asked for.
+    pub fn held_back(note: impl Into<String>) -> Self {
+        Self { held_back: true, ..Self::new(Effect::Skip, note) }
     }
 
     pub fn unchanged() -> Self {
@@ -71,6 +77,7 @@ impl Decision {
             namespace: entry.change.namespace.clone(),
             object: entry.change.object(),
             note: self.note,
+            held_back: self.held_back,
             failure: None,
         }
     }

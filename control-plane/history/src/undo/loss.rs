@@ -81,9 +81,9 @@ pub(super) fn guard(mut decision: Decision, write: &Write<'_>, claims: &dyn Clai
         Some(Risk::Unknown(why)) if write.overwrite || !write.is_of_period => decision.also_noted(why),
         Some(Risk::Unknown(why)) => {
             let id = write.entry.change.id;
-            Decision::new(Effect::Skip, format!("{why}; `xebec undo --change {id}` reverts it anyway"))
+            Decision::held_back(format!("{why}; `xebec undo --change {id}` reverts it anyway"))
         }
-        Some(Risk::Unprotecting(why)) => Decision::new(Effect::Skip, why),
+        Some(Risk::Unprotecting(why)) => Decision::held_back(why),
     }
 }
 

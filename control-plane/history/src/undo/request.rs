@@ -18,6 +18,8 @@ pub(super) struct Request {
     pub hidden: usize,
     /// Whether the journal holds only a part of a deletion.
     pub is_incomplete: bool,
+    /// Whether changes of the period are left out, because they followed an earlier undo.
+    pub ends_early: bool,
     pub warnings: Vec<String>,
 }
 
@@ -156,6 +158,7 @@ impl Request {
         }
         let later = caller.visible(period.after_undo.into_iter().cloned().collect());
         if let Some(first) = later.await.first() {
+            self.ends_early = true;
             self.warnings.push(format!(
                 "the changes that followed an earlier undo of this period are left alone; --since {} undoes them",
                 first.change.time

@@ -62,7 +62,8 @@ impl Undo<'_> {
             return Ok(Decision::unreadable());
         };
         if let Some(why) = kinds::reason_to_skip(entry, &states.before, target.is_root) {
-            return Ok(Decision::new(Effect::Skip, why));
+            let held_back = entry.change.group_resource() == ("", "nodes") && current.is_none();
+            return Ok(Decision { held_back, ..Decision::new(Effect::Skip, why) });
         }
         let reverted = self.revert_updates(target, &states.before).await?;
         let mut earlier = match reverted.effect {

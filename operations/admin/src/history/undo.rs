@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use history::api::{Action, Effect, Plan, Query, Step, UNDOS};
 use http::Method;
 use kube::Client;
@@ -60,13 +60,18 @@ pub async fn run(args: Options) -> Result<()> {
     output::print(&output::plan(&plan));
     ensure!(!plan.blocked, "nothing was changed, because of the conflicts above{}", hint(&plan, &args));
     let writes = plan.steps.iter().filter(|step| step.effect.writes()).count();
+    let omission = omission(&plan);
+    let rejected = if args.partial || args.dry_run { None } else { omission };
     if writes == 0 && plan.waits_for().is_none() {
         ensure!(
             plan.steps.iter().all(|step| step.effect != Effect::Conflict),
             "nothing was changed, because of the conflicts above"
         );
         ensure!(args.dry_run || args.partial || !plan.incomplete, "nothing was changed. {INCOMPLETE}");
-        output::print("There is nothing to undo.");
+        if let Some(what) = rejected {
+            bail!("nothing was changed. The plan leaves out {what}; --partial accepts that");
+        }
+        output::print(if omission.is_some() { "There is nothing else to undo." } else { "There is nothing to undo." });
     }
     if writes == 0 || args.dry_run {
         return Ok(());
@@ -79,31 +84,35 @@ pub async fn run(args: Options) -> Result<()> {
     if !args.yes {
         confirm(&format!("Undo {}, and write {}?", subject.to_lowercase(), output::counted(writes, "object")))?;
     }
-    // From here on, the query means only the changes that the plan has shown.
-    let query = &mut session.query;
-    (query.dry_run, query.diff) = (false, false);
-    let exactly = match query.since {
-        Some(since) => {
-            query.before = ids.last().map(|id| id + 1);
-            format!("with --since {since}")
-        }
-        None => {
-            let shown = Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
-            (query.changes, query.objects) = (ids, Vec::new());
-            format!("or `xebec undo --change {shown}`")
-        }
-    };
+    let exactly = session.narrow(ids);
     let (left, is_incomplete) = session.apply().await.with_context(|| {
         let subject = subject.to_lowercase();
         format!("{subject} {verb} not fully undone; to continue, run the command again {exactly}")
     })?;
     ensure!(args.partial || !is_incomplete, "{} {verb} undone only in part. {INCOMPLETE}", subject.to_lowercase());
+    if let Some(what) = rejected {
+        bail!("{} {verb} undone, but the plan leaves out {what}; --partial accepts that", subject.to_lowercase());
+    }
     match left {
+        0 if omission.is_some() => {
+            output::print(&format!("{subject} {verb} undone, except for what the plan leaves out."))
+        }
         0 if is_incomplete => output::print(&format!("{subject} {verb} undone, except for what the history lacks.")),
         0 => output::print(&format!("{subject} {verb} undone.")),
         left => output::print(&format!("{subject} {verb} undone, except for {}.", output::counted(left, "object"))),
     }
     Ok(())
+}
+
+/// Names what the plan leaves out of that which the user has asked for.
+fn omission(plan: &Plan) -> Option<&'static str> {
+    if plan.ends_early {
+        Some("the changes that followed an earlier undo")
+    } else if plan.steps.iter().any(|step| step.held_back) {
+        Some("objects, for the reasons in its notes")
+    } else {
+        None
+    }
 }
 
 /// Returns whether the undo is pointless without `step`. That is the case if the undo covers a single change, and `step` concerns that
@@ -125,6 +134,19 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
+    /// Makes the query mean only the changes `ids`, which the plan has shown, and write them. Returns how the user can ask for the same.
+    fn narrow(&mut self, ids: Vec<u64>) -> String {
+        let query = &mut self.query;
+        (query.dry_run, query.diff) = (false, false);
+        if let Some(since) = query.since {
+            query.before = ids.last().map(|id| id + 1);
+            return format!("with --since {since}");
+        }
+        let shown = Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
+        (query.changes, query.objects) = (ids, Vec::new());
+        format!("or `xebec undo --change {shown}`")
+    }
+
     /// Applies the undo, and returns the number of objects that `--partial` has skipped, and whether the journal lacks others.
     async fn apply(&mut self) -> Result<(usize, bool)> {
         let mut plan = self.ask().await?;

@@ -184,5 +184,26 @@ fn a_period_is_undone(kubectl: &Kubectl) -> Result<()> {
     contains(&xebec(kubectl, &format!("{undo} --overwrite"))?, "2 changes are undone.")?;
     ensure!(get(kubectl, "ing/web")?["metadata"]["labels"] == json!({"later": "kept"}));
     kubectl.run("--as=intern --as-group=system:masters label ing web repaired=yes")?;
-    contains(&xebec(kubectl, &format!("{undo} --overwrite"))?, "are left alone")
+    contains(&xebec(kubectl, &format!("{undo} --overwrite --partial"))?, "are left alone")
+}
+
+#[test]
+fn undo_that_does_less_than_it_was_asked_fails_unless_it_is_partial() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    for name in ["one", "two", "three"] {
+        kubectl.run(&format!("create configmap {name}"))?;
+    }
+    let period = format!("undo -n default --since={} --yes", jiff::Timestamp::now());
+    kubectl.run("delete configmap one two")?;
+    xebec(kubectl, "undo -n default configmap/one --yes")?;
+    kubectl.run("delete configmap three")?;
+    fails(kubectl, &period, "are undone, but the plan leaves out the changes that followed an earlier undo")?;
+    kubectl.run("get configmap one two")?;
+    fails(kubectl, &period, "nothing was changed")?;
+    xebec(kubectl, &format!("{period} --partial"))?;
+
+    kubectl.run_with("create -f -", r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "gone"}}"#)?;
+    kubectl.run("delete node gone")?;
+    fails(kubectl, "undo node/gone --yes", "leaves out objects")
 }
