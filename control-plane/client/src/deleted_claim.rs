@@ -59,6 +59,8 @@ pub enum ClaimData {
     Deleting,
     /// The deleted claim's local volume is kept on `node` until the time `until`, which is in RFC 3339 format.
     Kept { node: String, until: String },
+    /// The claim's local volume is still on `node`, but has lost its PersistentVolume.
+    Orphaned { node: String },
     /// The deleted claim's data may still exist, but its PersistentVolume was deleted or given to another claim.
     Unavailable { volume: String },
     /// The volume was deleted with its data.
@@ -76,6 +78,7 @@ impl Display for ClaimData {
             Self::Kept { node, until } => {
                 write!(f, "its data is kept on node {node} until {until}")
             }
+            Self::Orphaned { node } => write!(f, "its data is still on node {node}, and gets the policy Retain"),
             Self::Unavailable { volume } => write!(
                 f,
                 "its PersistentVolume {volume} was deleted or has another claim; the claim stays Pending until that volume is available"
@@ -162,6 +165,9 @@ fn without_volume(claim: &PersistentVolumeClaim, former: &FormerVolume, node: Op
         return ClaimData::Kept { node: node.metadata.name.clone().unwrap_or_default(), until: until.to_owned() };
     }
     let volume = storage::volume_name(claim).unwrap_or_default().to_owned();
+    if let Some(node) = node.filter(|node| local::has_used(node, &format!("pvc-{uid}"))) {
+        return ClaimData::Orphaned { node: node.metadata.name.clone().unwrap_or_default() };
+    }
     let is_gone = match storage::annotation(&claim.metadata, storage::STORAGE_PROVISIONER) {
         // A Node that is missing, or has just registered again, may still turn out to have the data.
         Some(local::DRIVER) => node.is_some_and(|node| {

@@ -44,7 +44,7 @@ impl LocalVolumes {
         self.work(handle, move |node| node.keep(&own, &request)).await
     }
 
-    /// Restores the deleted volume of the claim with this UID, and returns its handle and the volume. It never creates a new volume.
+    /// Restores the deleted or orphaned volume of the claim with this UID, and returns its handle and the volume. It never creates a new volume.
     pub async fn restore(&self, claim_uid: &str) -> Result<(String, ProvisionedVolume)> {
         let (all, uid) = (self.clone(), claim_uid.to_owned());
         blocking(move || {
@@ -63,10 +63,10 @@ impl LocalVolumes {
                     node.kept.restore(volume, &node.folders)
                 })?;
             }
-            // This also finds what an earlier call brought back.
+            // This also finds what an earlier call brought back, and a volume that has only lost its PersistentVolume, as by a restore.
             for node in nodes {
                 for (handle, description) in node.folders.all() {
-                    if description.deletion.as_ref().is_some_and(is_it) {
+                    if description.deletion.as_ref().map_or(handle.strip_prefix("pvc-") == Some(&uid), is_it) {
                         if description.project.is_none() {
                             node.take_again(&handle, &description);
                         }

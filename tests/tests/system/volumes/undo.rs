@@ -178,3 +178,30 @@ fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Re
     create_claims_and_their_user(&kubectl)?;
     prints(&kubectl, &format!("{EXEC} find /grown /archive -type f"), "")
 }
+
+/// An undone restore leaves a volume in the same way as the deletion of a retained PersistentVolume does.
+#[test]
+#[ignore = "slow"]
+fn undo_returns_a_volume_that_has_lost_its_persistent_volume_unless_another_has_taken_it() -> Result<()> {
+    const EXEC: &str = "-n shop exec deployment/user --";
+    let cluster = Cluster::with_node()?;
+    let kubectl = cluster.kubectl()?;
+    kubectl.run_with("create -f -", CLASSES)?;
+    create_claims_and_their_user(&kubectl)?;
+    prints(&kubectl, &format!("{EXEC} touch /archive/file"), "")?;
+    let name = kubectl.run("-n shop get pvc archive -o jsonpath={.spec.volumeName}")?;
+    let mut other: serde_json::Value = serde_json::from_str(&kubectl.run(&format!("get pv {name} -o json"))?)?;
+    other["metadata"] = json!({"name": "other"});
+    other["spec"]["claimRef"] = json!({"namespace": "default", "name": "other"});
+    kubectl.run(DELETE)?;
+    kubectl.run(&format!("delete pv {name}"))?;
+    kubectl.run_with("create -f -", &other.to_string())?;
+
+    contains(&xebec(&cluster.kubeconfig(), &UNDO)?, "is still on node node-1")?;
+    eventually("the claim waits", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("-n shop get events")?, "belongs to the PersistentVolume other")
+    })?;
+    kubectl.run("delete pv other")?;
+    prints(&kubectl, &format!("{EXEC} ls /archive"), "file")?;
+    prints(&kubectl, &format!("get pv {name} -o jsonpath={{.spec.persistentVolumeReclaimPolicy}}"), "Retain")
+}

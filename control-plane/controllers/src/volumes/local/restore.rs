@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::agent::{self, AgentError, CreatedVolume};
-use super::{Local, NAME, choice, node_of};
+use super::{Local, NAME, choice, handle_of, node_of, provision};
 use crate::error::Outcome;
 use crate::support::{Meta, is_ready_node};
 
@@ -69,7 +69,7 @@ impl Local {
             }
         };
         if volume.is_none() {
-            let class = self.class_of_restored(claim);
+            let class = self.class_of_restored(claim, local::kept_until(&node, claim.uid()).is_some());
             let mut volume = choice::volume(claim, &class, &node, &made.handle, &made);
             volume.metadata.name = Some(name.to_owned());
             match self.context.client.create(None, &volume).await {
@@ -103,21 +103,30 @@ impl Local {
         let node = self.nodes.get(&ObjectKey::new("", name));
         let node = node.filter(|node| is_ready_node(node));
         let node = node.ok_or_else(|| AgentError::of_all(format!("node {name} is not ready")))?;
+        let handle = provision::volume_name(claim);
+        let takes_it = |other: &Arc<PersistentVolume>| {
+            node_of(other) == Some(name)
+                && handle_of(other) == handle
+                && Some(other.name()) != storage::volume_name(claim)
+        };
+        if let Some(other) = self.volumes.list().into_iter().find(takes_it) {
+            return Err(AgentError::of_all(format!("its data now belongs to the PersistentVolume {}", other.name())));
+        }
         let made = agent::restore(&self.context.client, &node, claim.uid()).await?;
         Ok((node, made))
     }
 
     /// Returns the StorageClass with which the deleted local volume of `claim` is restored. It is made up if the claim's real class no
-    /// longer exists, since the class may have been deleted with the claim. The reclaim policy is always `Delete`, as it was for the
-    /// deleted volume.
-    fn class_of_restored(&self, claim: &PersistentVolumeClaim) -> StorageClass {
+    /// longer exists, since the class may have been deleted with the claim. A volume that the node has kept had the reclaim policy
+    /// `Delete`. Any other may have had `Retain`, and gets that.
+    fn class_of_restored(&self, claim: &PersistentVolumeClaim, was_kept: bool) -> StorageClass {
         let name = storage::claim_class(claim).unwrap_or_default();
         let class = self.classes.get(&ObjectKey::new("", name));
         let class = class.filter(|class| class.provisioner == NAME);
         let mut class = class.map(Arc::unwrap_or_clone).unwrap_or_default();
         class.metadata.name = Some(name.to_owned());
         class.provisioner = NAME.into();
-        class.reclaim_policy = Some("Delete".into());
+        class.reclaim_policy = Some(if was_kept { "Delete" } else { "Retain" }.into());
         class
     }
 }
