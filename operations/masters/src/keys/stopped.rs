@@ -158,6 +158,10 @@ pub(super) fn report(plan: &Plan) {
 pub fn prepare_start(server: &Path, restored: Option<&StoppedMember>, given: Option<&Token>) -> Result<()> {
     let own = Own::load(server)?;
     let are_whole = match &own.saved {
+        // Another token may be that of a rotation which this master has missed. Only the running store can tell.
+        Some(saved) if own.files.bundle.token().is_some() && !own.are_files_newer => Credential::ALL
+            .into_iter()
+            .all(|what| what == Credential::ServerToken || saved.keys.bundle.agrees_on(what, &own.files.bundle)),
         Some(saved) => saved.keys.bundle == own.files.bundle,
         None => Credential::ALL.iter().all(|credential| credential.keys(&own.files.bundle).is_some()),
     };

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
-use tests::{Network, contains, eventually, xebec};
+use tests::{Network, contains, eventually, run, xebec};
 
 use super::restore::{WAIT_TIMEOUT, master, on, problems, start, three_masters};
 use crate::masters::continuous_backup::prepare;
@@ -90,5 +91,23 @@ fn master_with_a_wrong_token_leaves_the_clusters_keys_alone_until_the_token_is_c
         eventually("the cluster is healthy", WAIT_TIMEOUT, || xebec(&third.kubeconfig(), &["status"]))?;
         ensure!(key_files(&server)? == key_files(&first.data_dir().join("server"))?);
     }
+    Ok(())
+}
+
+#[test]
+fn master_that_has_missed_a_rotation_keeps_the_token_that_is_copied_to_it_before_its_start() -> Result<()> {
+    let network = Network::new()?;
+    let [first, _second, mut third] = three_masters(&network, &[])?;
+    let (server, image) = (third.data_dir().join("server"), third.data_dir().join("image"));
+    third.kill()?;
+    run(Command::new("cp").arg("-a").arg(&server).arg(&image), "")?.ok()?;
+    start(&mut third)?;
+    let token = eventually("the token is rotated", WAIT_TIMEOUT, || on(&first, &["token", "rotate-server"]))?;
+    third.kill()?;
+    fs::remove_dir_all(&server)?;
+    fs::rename(&image, &server)?;
+    fs::write(server.join("token"), token)?;
+    start(&mut third)?;
+    ensure!(key_files(&server)? == key_files(&first.data_dir().join("server"))?);
     Ok(())
 }
