@@ -53,7 +53,7 @@ async fn all(cluster: &ClusterAccess, client: &Client) -> Result<Vec<(String, Op
     masters.retain(|member| !member.witness);
     let asked = masters.into_iter().map(|master| async move {
         let ask = async {
-            let client = cluster.client_of(master.api_url.as_deref()?).await.ok()?;
+            let client = master.client(cluster, master.api_url.as_deref()?).await.ok()?;
             ask(&client).await.ok()
         };
         let said = tokio::time::timeout(MASTER_TIMEOUT, ask).await.ok().flatten();
@@ -71,7 +71,7 @@ pub async fn rotate(cluster: &ClusterAccess, client: &Client) -> Result<()> {
         }
         let issued = async {
             let url = master.api_url.as_deref().context("the master is down")?;
-            let client = cluster.client_of(url).await?;
+            let client = master.client(cluster, url).await?;
             let request = http::Request::post(format!("{PATH}/leaves")).body(Vec::new())?;
             Ok::<Certificates, anyhow::Error>(client.request(request).await?)
         };

@@ -20,7 +20,7 @@ pub const DATA_KEYS: &str = "/xebec/secrets-encryption";
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 const UNCHANGED: &str = "nothing was changed";
 
-/// A master at the address in its heartbeat.
+/// A master at one of its own addresses, and not behind a load balancer.
 #[derive(Clone)]
 struct Master {
     name: String,
@@ -106,11 +106,14 @@ struct Prepared {
 async fn prepare(cluster: &ClusterAccess, client: &Client, id: &str, token: Option<&JoinToken>) -> Result<Prepared> {
     let mut masters = Vec::new();
     for member in member::list(client).await?.members.into_iter().filter(|member| !member.witness) {
-        let name = if member.name.is_empty() { format!("the joining master {}", member.id) } else { member.name };
+        let name =
+            if member.name.is_empty() { format!("the joining master {}", member.id) } else { member.name.clone() };
         let url = member
             .api_url
+            .as_deref()
             .with_context(|| format!("{name} does not respond: start it, or remove it with `xebec member remove`"))?;
-        masters.push(Master { name, client: cluster.client_of(&url).await? });
+        let client = member.client(cluster, url).await.with_context(|| format!("{name} does not respond"))?;
+        masters.push(Master { name, client });
     }
     let found: Vec<Readiness> = try_join_all(masters.iter().map(|master| master.call(Method::GET, "", ""))).await?;
     let revision = found.iter().map(|master| master.revision).min().context("the cluster has no master")?;

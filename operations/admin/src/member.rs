@@ -1,14 +1,21 @@
 //! `xebec member`: manages the members of the store's cluster, through the API of any master.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
+use futures::future::select_ok;
 use http::Request;
 use kube::Client;
 use masters::PATH;
 use serde::Deserialize;
+
+use crate::cluster::ClusterAccess;
+
+/// How long a master with two addresses may take to respond at one of them.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A master's response that lists all members of the store.
 #[derive(Debug, Deserialize)]
@@ -75,6 +82,25 @@ impl Member {
             (_, _, true) => "unstarted",
             _ => "learner",
         }
+    }
+
+    /// Returns a client for the API of this master at `url`. If that is not at the master's own address, as behind NAT, the client uses
+    /// whichever of the two responds first as this member.
+    pub async fn client(&self, cluster: &ClusterAccess, url: &str) -> Result<Client> {
+        let own = self.peer_urls.iter().chain(&self.client_urls).next().and_then(|own| own.rsplit_once(':'));
+        let own = own.zip(url.rsplit_once(':')).map(|((host, _), (_, port))| format!("{host}:{port}"));
+        let Some(own) = own.filter(|own| own != url) else {
+            return cluster.client_of(url).await;
+        };
+        let probes = [url, &own].map(|url| {
+            Box::pin(async move {
+                let client = cluster.client_of(url).await?;
+                ensure!(list(&client).await?.own.id == self.id, "another master has its address");
+                Ok(client)
+            })
+        });
+        let first = tokio::time::timeout(PROBE_TIMEOUT, select_ok(probes)).await.context("timed out")?;
+        Ok(first?.0)
     }
 
     /// Returns the URL of the member's API server, for display.

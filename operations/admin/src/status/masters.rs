@@ -70,8 +70,11 @@ pub async fn ask(cluster: &ClusterAccess, client: &Client) -> Result<Vec<Master>
         let report = async {
             // A witness has no API to ask. This shows only if the list has no report of it.
             ensure!(!member.witness, "it has no heartbeat");
-            let client =
-                if member.id == *own { client.clone() } else { cluster.client_of(&api_url(&member, port)?).await? };
+            let client = if member.id == *own {
+                client.clone()
+            } else {
+                member.client(cluster, &api_url(&member, port)?).await?
+            };
             let (members, readyz) = tokio::try_join!(member::list(&client), readyz(&client))?;
             ensure!(members.own.id == member.id, "another master has its address");
             Ok((members.own, readyz))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use tests::{Kubectl, Machine, Network, contains, eventually, xebec};
+use tests::{Kubectl, Machine, Network, binary, contains, eventually, run, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// A public address that no machine of the test has.
@@ -42,4 +42,21 @@ fn new_masters_advertise_the_addresses_of_their_nodes_and_keep_their_stores_at_t
     advertises(&second.kubectl()?, PUBLIC)?;
     let members = xebec(&second.kubeconfig(), &["member", "list"])?;
     contains(&members, &format!("https://{}:2380", second.host.address))
+}
+
+#[test]
+fn keys_are_rotated_although_a_masters_public_address_cannot_be_reached() -> Result<()> {
+    let network = Network::new()?;
+    let mut first = start(&network, 11, &[])?;
+    let flags = [format!("--join=https://{}:6443", first.host.address), format!("--node-external-ip={PUBLIC}")];
+    let _second = start(&network, 12, &flags)?;
+    advertises(&first.kubectl()?, PUBLIC)?;
+    for command in
+        ["token rotate-server", "certificate rotate", "certificate rotate-ca", "certificate rotate-ca --finish"]
+    {
+        let mut xebec = first.host.command(binary()?);
+        xebec.args(command.split(' ')).arg("--data-dir").arg(first.data_dir());
+        eventually(command, WAIT_TIMEOUT, || run(&mut xebec, "")?.ok())?;
+    }
+    Ok(())
 }
