@@ -69,7 +69,9 @@ impl JsonPatch {
     pub fn apply(&self, object: &Value) -> Result<Value, Status> {
         self.try_apply(object).map_err(|error| match error {
             PatchError::Limit(message) => {
-                Status::rejected().with_cause(StatusCause { message, ..StatusCause::default() })
+                let mut status = Status::rejected();
+                status.message = format!("{}: {message}", status.message);
+                status.with_cause(StatusCause { message, ..StatusCause::default() })
             }
             PatchError::Test(_) | PatchError::Missing(_) => Status::rejected(),
         })
@@ -241,6 +243,7 @@ mod tests {
         let rejection = JsonPatch::parse(&body).expect("a patch").apply(object).expect_err("makes too much");
         let causes = rejection.details.expect("details").causes;
         assert_eq!(rejection.code, 422);
+        assert!(rejection.message.contains(why), "{}", rejection.message);
         assert!(causes[0].message.contains(why), "{causes:?}");
     }
 

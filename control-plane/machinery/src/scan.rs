@@ -95,6 +95,24 @@ pub fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+/// Returns how many levels of lists and maps `json` has.
+pub fn depth(json: &[u8]) -> Option<usize> {
+    let (mut at, mut depth, mut deepest) = (0, 0_usize, 0);
+    while let Some(&byte) = json.get(at) {
+        at += 1;
+        match byte {
+            b'"' => at = string_end(json, at)?,
+            b'{' | b'[' => {
+                depth += 1;
+                deepest = deepest.max(depth);
+            }
+            b'}' | b']' => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+    }
+    Some(deepest)
+}
+
 pub struct Members<'a> {
     scanner: Scanner<'a>,
     open: bool,

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, ObjectMutExt, Status, same};
+use api_machinery::{ObjectExt, ObjectMutExt, Status, same, scan};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
@@ -23,6 +23,8 @@ use crate::storage::store::{Compare, Op, Revision, StoreError, Txn};
 
 /// The size below which an object's managed fields cannot be what makes its write too large.
 const SMALL_BYTES: usize = 64 << 10;
+/// The deepest nesting of a new object, with its managed fields. The JSON parser reads 127 levels, and lists, tables and reviews add some.
+const MAX_DEPTH: usize = 120;
 
 /// Additional conditions and operations that are committed in the same transaction as an object, such as address allocations.
 #[derive(Clone, Debug, Default)]
@@ -163,6 +165,7 @@ pub(crate) async fn put(
     value: Bytes,
     extra_ops: ExtraOps,
 ) -> Result<Outcome, WriteError> {
+    check_depth(&value, current)?;
     let is_applied =
         || cx.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/apply-patch"));
     // The second attempt goes without the locks, which only avoid conflicts.
@@ -176,6 +179,17 @@ pub(crate) async fn put(
         }
         (outcome, _) => outcome,
     }
+}
+
+/// Rejects an object that is nested too deeply to be read, unless it was as deep before, so that its finalizers can still be removed.
+fn check_depth(value: &[u8], current: Option<&CachedObject>) -> Result<(), Status> {
+    let depth = scan::depth(value).unwrap_or_default();
+    if depth <= MAX_DEPTH || current.is_some_and(|current| scan::depth(&current.json()) >= Some(depth)) {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!(
+        "the object is nested too deeply: with its managed fields it has {depth} levels, and at most {MAX_DEPTH} can be stored"
+    )))
 }
 
 async fn put_whole(

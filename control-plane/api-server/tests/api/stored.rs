@@ -192,3 +192,30 @@ async fn binding_or_eviction_that_names_another_namespace_is_rejected() {
         assert_eq!(server.post(&format!("{PODS}/p/{part}"), &body).await.expect_err(part).code, 400);
     }
 }
+
+#[tokio::test]
+async fn object_of_any_depth_is_either_rejected_or_can_be_listed_and_changed() {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    const TREES: &str = "/apis/example.com/v1/namespaces/default/trees";
+    let server = start().await;
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let crd = json!({"metadata": {"name": "trees.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
+        "names": {"plural": "trees", "kind": "Tree"}, "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+    super::custom::define(&server, &crd).await;
+    for levels in 110..127 {
+        let name = format!("n{levels}");
+        let deep = (0..levels).fold(json!("}]"), |below, _| json!({"a": below}));
+        let tree = json!({"apiVersion": "example.com/v1", "kind": "Tree", "metadata": {"name": name}, "spec": deep});
+        let revision = json!({"metadata": {"name": name}, "revision": 1, "data": deep});
+        for (path, object) in [(TREES, tree), (REVISIONS, revision)] {
+            match server.post(path, &object).await {
+                Ok(_) => {
+                    let label = json!({"metadata": {"labels": {"a": "b"}}});
+                    server.merge(&format!("{path}/{name}"), &label).await.expect("patch");
+                }
+                Err(status) => assert!(levels > 112 && status.message.contains("too deeply"), "{levels}: {status}"),
+            }
+            server.get(path).await.expect("list");
+        }
+    }
+}
