@@ -312,6 +312,16 @@ mod tests {
     }
 
     #[test]
+    fn rollback_of_a_machine_without_an_earlier_binary_names_both_ways_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path();
+        std::fs::write(path.join("xebec"), "newer").unwrap();
+        let step = Service::start(path, path, path).run(["stage-previous", ""]);
+        let said = String::from_utf8_lossy(&step.stderr);
+        assert!(!step.status.success() && said.contains("xebec upgrade FILE") && said.contains("--skip"), "{step:?}");
+    }
+
+    #[test]
     fn version_of_a_file_is_known_even_if_it_rejects_the_flags_of_the_service() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();

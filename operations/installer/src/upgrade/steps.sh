@@ -89,7 +89,8 @@ stage)
     ;;
 stage-previous)
     flock "${program%/*}" rm -rf "$staged"
-    [ -f "$program.previous" ] || fail "no earlier version is kept here: give its file"
+    [ -f "$program.previous" ] || fail "no earlier version is kept here, as on a machine that joined after the upgrade: run" \
+        "'xebec upgrade FILE' with the earlier version's file instead, or add --skip with this machine's name"
     place "$program.previous" "$staged"
     describe "$staged"
     ;;
