@@ -34,6 +34,8 @@ use crate::{api_services, cluster_dns, local_storage, own_node};
 
 /// The delay before creating the default roles is retried.
 const DEFAULT_ROLES_RETRY: Duration = Duration::from_secs(1);
+/// The delay before writing the copy of the admin kubeconfig is retried.
+const KUBECONFIG_RETRY: Duration = Duration::from_secs(5);
 
 /// Why a control plane did not start.
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +171,8 @@ impl ControlPlane {
         ensure_default_roles(&api).await?;
         let reloads = pki.reloads();
         let is_published = objects.attempt_at_start().await;
-        let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.own_address), &url)?;
+        let kubeconfig = write_kubeconfig(&config, &pki, &url_of(config.own_address))?;
+        let copying = copy_kubeconfig(&config, pki.clone(), url);
         post_start.pass();
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
             api.serve_on(listener.clone(), pki.server_tls_config(config.min_tls)?);
@@ -190,6 +193,7 @@ impl ControlPlane {
         };
         let threads = LeaderThreads::start().map_err(ControlPlaneError::Threads)?;
         tasks.spawn_on(leader.run(shutdown.clone()), &threads.handle);
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(copying));
         tasks.spawn(threads.watch(&config.health, shutdown.clone()));
         let rotation = Rotation { objects, tls, options, service_ranges: ranges };
         tasks.spawn(maintain(rotation, reloads, is_published, api.backend(), policies, shutdown.clone()));
@@ -252,18 +256,36 @@ pub fn local_address(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Writes the administrator's kubeconfig, and a copy if one is configured. Returns the path of the original.
-fn write_kubeconfigs(config: &ControlPlaneConfig, pki: &Pki, own_url: &str, url: &str) -> Result<PathBuf, PkiError> {
+/// Writes the administrator's kubeconfig, and returns its path.
+fn write_kubeconfig(config: &ControlPlaneConfig, pki: &Pki, own_url: &str) -> Result<PathBuf, PkiError> {
     let kubeconfig = config.directory.join("admin.kubeconfig");
     pki.write_admin_kubeconfig(&kubeconfig, own_url)?;
     if let Err(error) = pki::record_shared_kubeconfig(&config.directory, config.write_kubeconfig.as_ref()) {
         tracing::warn!(%error, "a copy of the admin kubeconfig may stay readable after its flags are removed");
     }
-    if let Some(copy) = &config.write_kubeconfig {
-        pki.keep_admin_kubeconfig(copy.clone(), url)?;
-        tracing::info!(file = %copy.path.display(), "wrote a copy of the admin kubeconfig");
-    }
     Ok(kubeconfig)
+}
+
+/// Writes the copy of the administrator's kubeconfig, if one is configured, and returns a task that retries until that has succeeded. A
+/// failure does not end the master, because the other masters may need its vote.
+fn copy_kubeconfig(config: &ControlPlaneConfig, pki: Pki, url: String) -> impl Future<Output = ()> + use<> {
+    let check = config.health.check("write-kubeconfig", "make that file writable, or correct --write-kubeconfig");
+    let copy = config.write_kubeconfig.clone();
+    let write = move || {
+        let Some(copy) = &copy else { return true };
+        let written = pki.keep_admin_kubeconfig(copy.clone(), &url);
+        check.record(&written.as_ref().map_err(|error| health::describe(error)));
+        written
+            .inspect(|()| tracing::info!(file = %copy.path.display(), "wrote a copy of the admin kubeconfig"))
+            .is_ok()
+    };
+    let mut is_written = write();
+    async move {
+        while !is_written {
+            tokio::time::sleep(KUBECONFIG_RETRY).await;
+            is_written = write();
+        }
+    }
 }
 
 /// Creates the default roles, which must exist before the first client connects.

@@ -17,6 +17,9 @@ pub(super) fn of(masters: &[Master]) -> Option<Redundancy> {
         let name = format!(" {}", down.member.name);
         best.problems.retain(|(who, problem)| problem.check != PEER || !who.ends_with(&name));
     }
+    // A quorum is of no use without a master that serves the API, and a witness serves none.
+    let serving = masters.iter().filter(|master| master.report.is_ok()).count();
+    best.healthy_voters = best.healthy_voters.min(best.voters / 2 + serving);
     Some(best)
 }
 
