@@ -68,7 +68,7 @@ fn latest_lists_the_newest_backups_of_each_cluster_in_the_folder_and_restores_no
     with_bucket(|s3| {
         let mut lost = new_cluster(&[s3, &["--continuous-backup"]].concat())?;
         let (kubectl, data) = (lost.kubectl()?, lost.data_dir().to_owned());
-        // With this, kube-system lies beyond the first part that is read of a snapshot.
+        // With this, kube-system is stored beyond the first part that is read of a snapshot.
         let large = serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": {"a": "x".repeat(500_000)}});
         kubectl.run_with("create -f -", &large.to_string())?;
         let [older, newer] = [save(s3, &lost)?, save(s3, &lost)?];
