@@ -17,7 +17,7 @@ fn new_cluster(flags: &[&str]) -> Result<Cluster> {
 }
 
 fn restore(what: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
-    command(&format!("cluster restore {what}"), flags, data_dir)
+    command(&format!("cluster restore --replace {what}"), flags, data_dir)
 }
 
 /// Returns the error of a restore that must fail.
