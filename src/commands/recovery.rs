@@ -31,7 +31,7 @@ const TOKEN_TTL: &str = "1h";
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 const NEXT_STEPS: &str =
     "If you revoked a CA, key or token while this master was not running in the cluster, revoke it again.
-Run `xebec cluster rejoin` on each master that stops, once this one is ready.
+Once this master is ready, run `xebec cluster rejoin --join https://MASTER:6443` on each master that is no longer a member.
 A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.";
 const TEST_COPY: &str =
     "This master runs a test copy, which leaves the original's masters, nodes, addresses and backups alone.
@@ -70,7 +70,7 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
         let on_loopback = master.installed.is_some_and(|args| args.specific_bind_address().is_none());
         return installer::install::show_access(&ClusterAccess::at(&master.data_dir), None, on_loopback);
     }
-    println!("Start `xebec server` with its usual flags.");
+    println!("Start `xebec server` with its usual flags, unless it is waiting already.");
     Ok(())
 }
 
@@ -125,7 +125,7 @@ async fn is_ready_service(master: &LocalMaster) -> bool {
 }
 
 async fn restore(master: &LocalMaster, mut prepared: Restore, intent: Intent) -> Result<()> {
-    if master.is_service() {
+    if master.is_service() || intent.purpose == Purpose::TestCopy {
         let checked = spawn_blocking(move || prepared.check(intent).map(|()| prepared));
         prepared = checked.await?.context("nothing was restored")?;
     }
@@ -177,7 +177,8 @@ fn print_changes(Recovered { aside, others }: &Recovered) {
 /// Promotes a copy through its API if that is ready, and otherwise while it is stopped. Returns whether it was ready.
 async fn promote(master: &LocalMaster) -> Result<bool> {
     let (server, cluster) = (master.server(), ClusterAccess::at(&master.data_dir));
-    let is_stopped = copy::is_copy(&server) && !status::is_ready(&cluster).await;
+    let is_stopped = (copy::is_copy(&server) || MasterDirectory::read(&server).awaits_purpose())
+        && !status::is_ready(&cluster).await;
     if is_stopped {
         master.while_stopped(move || masters::promote(&server)).await?;
     } else {

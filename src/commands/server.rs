@@ -32,7 +32,7 @@ use machine::process::{self, StopSignals, notify_ready, notify_stopping};
 use machine::service::Service;
 use masters::keys::Keys;
 use masters::kubernetes_version::Follower;
-use masters::{Begun, EmbeddedStore, backups, copy, data_dir, settings};
+use masters::{EmbeddedStore, backups, copy, data_dir, settings};
 use pki::{Pki, StoreTls};
 use raft_store::{Bootstrap, Store};
 use tokio::sync::watch;
@@ -132,18 +132,9 @@ pub async fn run(mut args: ServerArgs) -> Result<()> {
         security,
         is_test_copy: false,
     };
-    let begun = tokio::select! {
-        begun = store::begin(&args, &resolved) => begun?,
+    let (bootstrap, _used) = tokio::select! {
+        begun = store::begin(&args, &resolved, used) => begun?,
         () = signals.received() => return Ok(()),
-    };
-    let bootstrap = match begun {
-        Begun::Open(bootstrap) => bootstrap,
-        Begun::Waiting(reason) => {
-            return tokio::select! {
-                () = masters::await_purpose(&reason, &resolved.health, used) => Err(process::restart()),
-                () = signals.received() => Ok(()),
-            };
-        }
     };
     resolved.is_test_copy = copy::is_test_copy(&server);
     if resolved.is_test_copy {

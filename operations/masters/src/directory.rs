@@ -171,6 +171,8 @@ pub struct MasterDirectory {
     pub(crate) memberships: Recorded<BTreeSet<u64>>,
     pub(crate) has_kubeconfig: bool,
     pub(crate) has_saved_keys: bool,
+    /// Whether the agent beside it has joined a cluster.
+    pub(crate) is_node: bool,
     /// Whether a restore or rejoin is committed, and its files are not all in place.
     pub(crate) is_staged: bool,
 }
@@ -200,6 +202,7 @@ impl MasterDirectory {
             memberships: Recorded::read(&server.join(MEMBERSHIPS)),
             has_kubeconfig: server.join(ADMIN_KUBECONFIG).exists(),
             has_saved_keys: server.join(keys::SAVED).exists(),
+            is_node: node::enrolled_name(&server.with_file_name("agent")).is_some(),
             is_staged: server.join(staging::PLAN).exists(),
         }
     }
@@ -248,7 +251,7 @@ impl MasterDirectory {
     }
 
     /// Returns whether the store was restored, and nobody has said what for.
-    pub(crate) fn awaits_purpose(&self) -> bool {
+    pub fn awaits_purpose(&self) -> bool {
         let is_restored = self.restoring.exists() || matches!(self.unstarted, Some(Unstarted::Restore { .. }));
         self.store.exists() && is_restored && self.replacement().is_none()
     }

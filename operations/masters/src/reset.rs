@@ -158,8 +158,8 @@ pub(crate) struct NewMember {
 /// Makes the data of `store` a new cluster of one.
 pub(crate) fn bootstrap_cluster(store: StoppedMember, member: &NewMember, succession: &Succession) -> Result<()> {
     let cluster_id = rand::rng().random_range(1..u64::MAX);
-    let record =
-        Record { cluster: cluster_id, replaces: succession.clusters.clone(), unaware: succession.peer_urls.clone() };
+    let Succession { clusters: replaces, peer_urls: unaware, spared } = succession.clone();
+    let record = Record { cluster: cluster_id, replaces, unaware, spared };
     let revision = next_revision(store.revision().max(member.seen), Timestamp::now());
     let mut puts = promises::withdrawn(&store)?;
     if let Some(settings) = &member.settings {

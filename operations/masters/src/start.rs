@@ -11,7 +11,7 @@ use health::Health;
 use raft_store::Bootstrap;
 use tokio::task::spawn_blocking;
 
-use crate::directory::{Command, MasterDirectory, Next, RESTORING, Rejection, StartFlags, Work, command_line};
+use crate::directory::{Command, MasterDirectory, Next, RESTORING, Reason, Rejection, StartFlags, Work, command_line};
 use crate::join_token::Token;
 use crate::member::Member;
 use crate::reset::Survey;
@@ -83,12 +83,16 @@ pub async fn begin(
 /// data directory's `lock`, which is released.
 pub async fn await_purpose(reason: &Rejection, health: &Health, lock: File) {
     let server = &reason.server;
+    let cause = match reason.reason {
+        Reason::NoPurpose => "its datastore was restored, and nobody has said what for".to_owned(),
+        _ => reason.to_string(),
+    };
     let restore = command_line(server, "restore");
     health.check("restored-store", "").fail_with_fix(
-        format_args!("this master waits: {}", reason.to_string().lines().next().unwrap_or_default()),
+        format_args!("this master waits: {cause}"),
         format_args!(
-            "run `{restore} --replace` to replace the cluster, or `{restore} --test-copy` to test the backup; a new machine needs the \
-             server token as --token"
+            "to replace a cluster that has no quorum, run `{restore} --replace`; to test the backup, run `{restore} --test-copy`. A new \
+             machine needs the server token as --token"
         ),
     );
     let read = || {

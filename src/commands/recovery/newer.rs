@@ -52,7 +52,7 @@ fn warning(windows: &[Window], revision: i64) -> Option<String> {
     let newest = windows.last().filter(|newest| newest.revision > revision)?;
     Some(format!(
         "warning: the continuous backup is newer than this snapshot: it reaches until {:.0}, with revision {} against {revision}.\n\
-         `xebec cluster restore --to-time latest` restores those changes too.",
+         With `--to-time latest` in place of the file, those changes are restored too.",
         newest.to, newest.revision
     ))
 }

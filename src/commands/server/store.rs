@@ -1,10 +1,11 @@
 //! Opens the master's member of the store, after a join if the flags or a rejoin ask for one.
 
+use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use cluster_settings::ClusterSettings;
-use masters::settings;
+use masters::{Begun, settings};
 use pki::{Pki, StoreTls};
 use raft_store::{Bootstrap, Store};
 use tokio::sync::watch;
@@ -34,14 +35,21 @@ fn member<'a>(args: &ServerArgs, resolved: &'a ResolvedConfig) -> Result<masters
     })
 }
 
-/// Prepares the master's directory.
-pub(super) async fn begin(args: &ServerArgs, resolved: &ResolvedConfig) -> Result<masters::Begun> {
+/// Prepares the master's directory, and returns the data directory's `lock`. If a restored store has no purpose yet, the master waits for one
+/// without the lock, and restarts.
+pub(super) async fn begin(args: &ServerArgs, resolved: &ResolvedConfig, lock: File) -> Result<(Bootstrap, File)> {
     // The API listens only once this master has a vote. If a second master failed then, the first would lose its quorum.
     let may_join = || {
         let api = address::listen(args, resolved.own_address);
         std::net::TcpListener::bind(api).map(drop).with_context(|| format!("--https-port: cannot listen on {api}"))
     };
-    masters::begin(&args.master_options(), &member(args, resolved)?, machine::has_address, may_join).await
+    match masters::begin(&args.master_options(), &member(args, resolved)?, machine::has_address, may_join).await? {
+        Begun::Open(bootstrap) => Ok((bootstrap, lock)),
+        Begun::Waiting(reason) => {
+            masters::await_purpose(&reason, &resolved.health, lock).await;
+            Err(machine::process::restart())
+        }
+    }
 }
 
 pub(super) async fn open(

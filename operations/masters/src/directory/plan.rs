@@ -115,6 +115,8 @@ pub(crate) enum Next {
 pub struct Succession {
     pub clusters: BTreeSet<u64>,
     pub peer_urls: BTreeSet<String>,
+    /// The clusters that it leaves alone because it is, or was, their copy. Only `--replace` ends them.
+    pub spared: BTreeSet<u64>,
 }
 
 impl Plan {
@@ -129,7 +131,11 @@ impl Plan {
 
 impl Succession {
     fn of(cluster: &PreviousCluster) -> Self {
-        Self { clusters: cluster.ids().collect(), peer_urls: cluster.known_peer_urls().collect() }
+        Self {
+            clusters: cluster.ids().collect(),
+            peer_urls: cluster.known_peer_urls().collect(),
+            spared: cluster.spared().collect(),
+        }
     }
 
     /// Adds every cluster that the master in `directory` has been a member of.
@@ -137,14 +143,21 @@ impl Succession {
         self.clusters.extend(directory.store.present());
         self.clusters.extend(directory.memberships.present().into_iter().flatten());
         self.clusters.extend(current.into_iter().flat_map(PreviousCluster::ids));
+        self.spared.extend(current.into_iter().flat_map(PreviousCluster::spared));
         self.peer_urls.extend(directory.peers().iter().cloned());
         self.peer_urls.extend(current.into_iter().flat_map(PreviousCluster::known_peer_urls));
         self
     }
 
     /// A copy ends no cluster. Once it is promoted, it looks for the original at the peer URLs.
-    fn ending_nothing(self) -> Self {
-        Self { clusters: BTreeSet::new(), ..self }
+    fn ending_nothing(mut self) -> Self {
+        self.spared.append(&mut self.clusters);
+        self
+    }
+
+    fn sparing_nothing(mut self) -> Self {
+        self.clusters.append(&mut self.spared);
+        self
     }
 }
 
@@ -153,8 +166,8 @@ impl RestoreFacts<'_> {
         let of_snapshot = Succession::of(self.snapshot);
         match self.purpose {
             Purpose::TestCopy => of_snapshot.ending_nothing(),
-            Purpose::Replace if self.has_same_keys => of_snapshot.and_own(directory, self.current),
-            Purpose::Replace => of_snapshot,
+            Purpose::Replace if self.has_same_keys => of_snapshot.and_own(directory, self.current).sparing_nothing(),
+            Purpose::Replace => of_snapshot.sparing_nothing(),
         }
     }
 }
@@ -181,7 +194,7 @@ pub fn plan(directory: &MasterDirectory, command: Command<'_>, around: Surroundi
         Command::Install(_) => Ok(exit(Vec::new())),
         Command::Restore(facts) => restore(directory, facts, around).map(exit),
         Command::Reset { current, assurance } => reset(directory, current, assurance, around).map(exit),
-        Command::Rejoin(request) => Ok(exit(vec![Step::RequestRejoin(request.clone())])),
+        Command::Rejoin(request) => Ok(exit(rejoin(directory, request))),
         Command::Promote { current, responding } => promote(directory, current, responding).map(exit),
     };
     plan.map_err(|reason| Rejection { server: directory.path.clone(), reason })
@@ -244,7 +257,7 @@ fn restore(
     match facts.purpose {
         Purpose::TestCopy => {
             refuse_masters_address(facts.original, around)?;
-            if directory.has_served() && !CopyMarker::is_test(&directory.copy) {
+            if (directory.has_served() || directory.is_node) && !CopyMarker::is_test(&directory.copy) {
                 return Err(Reason::CopyOnMaster);
             }
             steps.push(Step::BootstrapCluster(succession));
@@ -260,7 +273,12 @@ fn restore(
             // A running clone of a sole master is ready too, and has the id of a cluster that it is no member of.
             let is_own = |url: &String| directory.peers().contains(url) || around.is_local(url);
             let is_ready_member = facts.was_ready && around.quorums.keys().all(is_own);
-            let exempt = if is_ready_member || keeps_members { directory.store.present().copied() } else { None };
+            let exempt = if is_ready_member || keeps_members {
+                directory.store.present().copied()
+            } else {
+                // The repetition of a restore whose master has not started yet.
+                directory.replacement().and_then(|pending| pending.exempt)
+            };
             refuse_quorum(around, exempt)?;
             let replacement = Replacement { peer_urls: succession.peer_urls.clone(), exempt };
             if !keeps_members {
@@ -306,6 +324,13 @@ fn reset(
         succession = succession.ending_nothing();
     }
     Ok(vec![Step::KeepStore, Step::Remove(REJOIN), Step::BootstrapCluster(succession)])
+}
+
+fn rejoin(directory: &MasterDirectory, request: &RejoinRequest) -> Vec<Step> {
+    // The operator has decided against a pending replacement, which must not happen if the rejoin fails.
+    let mut steps = Vec::from_iter(directory.replacement().map(|_| Step::RecordRestore(None)));
+    steps.push(Step::RequestRejoin(request.clone()));
+    steps
 }
 
 fn promote(

@@ -94,10 +94,10 @@ impl fmt::Display for Rejection {
                  newer writes. Start this master, or {one_master}. To reset anyway, run `xebec cluster reset --accept-data-loss`"),
             Reason::CopyAtMastersAddress(address) => format!(
                 "a test copy cannot run here, because {address} is the address of a master of the original: use a machine with \
-                 another address. If the original is lost, restore with --replace, or make an existing copy the cluster with \
+                 another address. If the original is lost, restore with --replace, or, if this master is a copy already, run \
                  `{promote}`"),
             Reason::CopyOnMaster =>
-                "a test copy would take the place of this master: use a machine that is no master, or an empty --data-dir. If the \
+                "a test copy would take the place of this master or node: use a machine that is neither, or an empty --data-dir. If the \
                  original is lost, restore with --replace, or run `xebec cluster promote` on an existing copy".to_owned(),
             Reason::PromotionWithPeers =>
                 "this copy has several masters: promote it on one that is ready, or first run `xebec cluster reset` here".to_owned(),

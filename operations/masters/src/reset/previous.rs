@@ -40,12 +40,14 @@ impl PreviousCluster {
         self.record.iter().flat_map(|record| record.replaces.iter().copied()).chain([self.id])
     }
 
-    pub fn peer_urls(&self) -> impl Iterator<Item = String> {
-        self.members.iter().flat_map(|member| member.peer_urls.clone())
+    /// Returns the ids of the clusters that this one is, or was, a copy of.
+    pub fn spared(&self) -> impl Iterator<Item = u64> {
+        self.record.iter().flat_map(|record| record.spared.iter().copied())
     }
 
     /// Returns the peer URLs of its members, and of the earlier ones that it has yet to stop.
     pub fn known_peer_urls(&self) -> impl Iterator<Item = String> {
-        self.peer_urls().chain(self.record.iter().flat_map(|record| record.unaware.clone()))
+        let of_members = self.members.iter().flat_map(|member| member.peer_urls.clone());
+        of_members.chain(self.record.iter().flat_map(|record| record.unaware.clone()))
     }
 }

@@ -37,6 +37,9 @@ pub struct Record {
     pub replaces: BTreeSet<u64>,
     /// The peer URLs of the former members that have not been notified of the restore or reset yet.
     pub unaware: BTreeSet<String>,
+    /// The ids of the clusters that this one is, or was, a copy of.
+    #[serde(default)]
+    pub spared: BTreeSet<u64>,
 }
 
 impl Record {

@@ -160,13 +160,10 @@ impl Restore {
 
     /// Returns the peer URLs of the original's masters. A snapshot of a test copy has the same original as that copy.
     fn original(&self) -> Vec<String> {
-        let original = self.settings.as_ref().and_then(|record| record.original.as_ref());
-        let mut urls = original.map(|original| original.peer_urls.clone()).unwrap_or_default();
-        if !original.is_some_and(|original| original.is_test) {
-            urls.extend(self.cluster.peer_urls());
+        match self.settings.as_ref().and_then(|record| record.original.as_ref()) {
+            Some(original) if original.is_test => original.peer_urls.clone(),
+            _ => self.cluster.known_peer_urls().collect(),
         }
-        // A store whose replacement was refused has only a placeholder for a member.
-        if urls.is_empty() { self.cluster.known_peer_urls().collect() } else { urls }
     }
 
     /// Replaces the store of the stopped master with the restored one.

@@ -112,6 +112,7 @@ fn no_drill_stops_production_or_gets_its_node() -> Result<()> {
     let mut production = Production::back_up(network, original)?;
     let kubectl = production.master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
+    production.is_refused(&node, &["--test-copy"], "this master or node")?;
     eventually("pods are admitted", WAIT_TIMEOUT, || kubectl.run("get serviceaccount default"))?;
     production.snapshot = on(&production.master, &["snapshot", "save"])?;
     for (number, case) in (SPARE..).zip(cases()) {
@@ -193,6 +194,23 @@ fn replacement_that_meets_the_original_at_its_first_start_waits_also_once_that_i
     production.reconnect(case, &spare)?;
     contains(&format!("{:?}", on(&spare, &["cluster", "promote"])), "still responds")?;
     production.accepts_a_write("after-the-drill")
+}
+
+#[test]
+fn replacement_from_a_snapshot_of_a_test_copy_stops_the_original() -> Result<()> {
+    let network = Network::new()?;
+    let original = master(network.host(11)?, "master-1", &[])?;
+    let mut production = Production::back_up(network, original)?;
+    let mut copy = prepare(&production.network, SPARE, "spare", &[])?;
+    production.restore(&copy, &["--test-copy"])?;
+    start(&mut copy)?;
+    production.snapshot = on(&copy, &["snapshot", "save"])?;
+    copy.kill()?;
+    production.master.kill()?;
+    production.restore(&copy, &["--replace"])?;
+    start(&mut copy)?;
+    production.master.spawn()?;
+    stops_for_good(&mut production.master)
 }
 
 #[test]

@@ -135,8 +135,9 @@ fn all_machines() -> impl Iterator<Item = Machine> {
     all = vary(all, &with_absent([request()]), |it, record| it.rejoin = record);
     all = vary(all, &with_absent([notice]), |it, record| it.left_out = record);
     all = vary(all, &with_absent([CopyMarker::Inferred, CopyMarker::Test(masters())]), |it, record| it.copy = record);
-    all = vary(all, &[0, 1, 2, 3, 4], |it, past| match past {
+    all = vary(all, &[0, 1, 2, 3, 4, 5], |it, past| match past {
         0 => {}
+        4 => it.is_node = true,
         1 => it.has_saved_keys = true,
         2 => it.has_kubeconfig = true,
         3 => it.peers = Recorded::Present(vec![PEER.to_owned()]),
@@ -202,7 +203,7 @@ fn for_each_restore(purpose: Purpose, check: impl Fn(&Machine, RestoreFacts<'_>,
 fn test_copy_ends_nothing_and_takes_neither_the_place_nor_the_address_of_a_master() {
     for_each_restore(Purpose::TestCopy, |before, _, place, after| {
         let directory = &before.directory;
-        let has_run = directory.has_kubeconfig || directory.peers.exists();
+        let has_run = directory.is_node || directory.has_kubeconfig || directory.peers.exists();
         let was_test = matches!(directory.copy, Recorded::Present(CopyMarker::Test(_)) | Recorded::Damaged(_));
         assert_eq!(after.is_none(), place.is_masters || (has_run && !was_test), "{before:?} {place:?}");
         if let Some(after) = after {
@@ -226,6 +227,12 @@ fn replacement_serves_only_if_the_original_has_no_quorum_or_this_master_was_read
             return;
         };
         assert!(may_end(place), "{before:?} {place:?}");
+        let repeated = RestoreFacts { was_ready: false, is_in_place: false, ..facts };
+        assert!(after.plan(Command::Restore(repeated), place).is_ok(), "it cannot be repeated: {before:?}");
+        let rejoin = after.plan(Command::Rejoin(&request()), place).unwrap().steps;
+        let mut abandoned = after.after(&rejoin, rejoin.len());
+        abandoned.remove(REJOIN);
+        assert!(!abandoned.serves(SILENT), "a rejoin that fails leads to the replacement: {before:?}");
         assert!(after.ends.contains(&ORIGINAL) || is_one_of_several, "{before:?}");
         assert!(!after.directory.copy.exists() && after.serves(SILENT) && after.serves(AT_MASTER), "{before:?}");
         for first in PLACES {
@@ -320,7 +327,8 @@ fn reset_of_a_store_that_was_put_back_ends_the_cluster_that_had_replaced_it() {
     };
     let reset = Command::Reset { current: &original(1), assurance: Assurance::default() };
     let plan = Machine { directory, ends: BTreeSet::new() }.plan(reset, PLACES[3]).unwrap();
-    let expected = Succession { clusters: [ORIGINAL, UNKNOWN].into(), peer_urls: [PEER.to_owned()].into() };
+    let expected =
+        Succession { clusters: [ORIGINAL, UNKNOWN].into(), peer_urls: [PEER.to_owned()].into(), spared: [].into() };
     assert_eq!(plan.succession(), Some(&expected));
 }
 
