@@ -372,17 +372,21 @@ fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails if the directory `path` has an entry that does not belong to a store's data directory. The check runs before anything is written
-/// into the directory.
+/// Fails if the directory `path` holds no store, but has an entry that does not belong to one. The check runs before anything is written
+/// into the directory. Beside a store, such an entry only gets a warning, as in etcd: the format number alone keeps older programs out.
 fn check_entries(path: &Path) -> Result<(), OpenError> {
     let failed = |source| OpenError::DataDir { path: path.to_owned(), source };
     for entry in fs::read_dir(path).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
         let known = [IDENTITY, IDENTITY_NEW, LOCK, SNAPSHOTS, BALLAST, REPAIR, LOST_AND_FOUND].contains(&name.as_str());
         let part = [LOG, STATE].iter().any(|part| parse_generation(&name, part).is_some());
-        if !known && !part {
+        if known || part {
+            continue;
+        }
+        if !DataDir::has_identity(path) {
             return Err(OpenError::NotAStore { path: path.to_owned(), entry: name });
         }
+        tracing::warn!(path = %path.join(name).display(), "ignoring a file in the data directory that does not belong to the store");
     }
     Ok(())
 }

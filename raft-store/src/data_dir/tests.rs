@@ -51,7 +51,17 @@ fn data_directory_keeps_its_identity_and_rejects_another_cluster_or_a_newer_form
         open(path, None).unwrap_err(),
         format!("the data directory {shown} has format 4, this program reads format 3")
     );
+}
+
+#[test]
+fn stray_file_is_left_alone_beside_a_store_and_keeps_a_new_store_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
+    let shown = path.display();
+    drop(open(path, None).unwrap());
     fs::write(path.join("photo.jpg"), "").unwrap();
+    drop(open(path, None).unwrap());
+    fs::remove_file(path.join(IDENTITY)).unwrap();
     assert_eq!(
         open(path, None).unwrap_err(),
         format!("the data directory {shown} does not belong to a store: it contains \"photo.jpg\"")
