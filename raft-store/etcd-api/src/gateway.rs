@@ -30,6 +30,7 @@ use xebec_proto::v3lockpb::lock_server::Lock;
 use crate::auth::Credentials;
 use crate::front::{Front, no_leader, not_for_learners};
 use crate::health::{json, text};
+use crate::until::until;
 use decode::texts;
 
 /// Builds the gateway handler of a method with one request and one response.
@@ -140,12 +141,15 @@ pub(crate) async fn refuse_unserved(
     if front.store.is_learner() && !SERVED.contains(&request.uri().path()) {
         return refuse(&not_for_learners());
     }
-    // As grpc-gateway hands metadata on.
-    let wanted = request.headers().get("grpc-metadata-hasleader");
-    if wanted.is_some_and(|value| value == "true") && front.store.leader().leader.is_none() {
+    if requires_leader(request.headers()) && front.store.leader().leader.is_none() {
         return refuse(&no_leader());
     }
     next.run(request).await
+}
+
+/// Returns whether the client requires a leader. The header is named as grpc-gateway hands metadata on.
+fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true")
 }
 
 type Received = Result<Bytes, BytesRejection>;
@@ -189,11 +193,14 @@ where
     let handler = async move |State(front): State<Front>, headers: HeaderMap, body: Received| {
         let front = front.for_caller(Credentials::of_gateway(&headers));
         let responses = match parse_stream::<Q>(body) {
-            Ok(requests) => call(front, requests).await,
+            Ok(requests) => call(front.clone(), requests).await,
             Err(status) => return refuse(&status),
         };
         let mut responses = match responses {
-            Ok(responses) => responses,
+            Ok(responses) if requires_leader(&headers) => {
+                until(responses, async move { front.leader_lost().await }).boxed()
+            }
+            Ok(responses) => responses.boxed(),
             Err(status) => return json(http_status(status.code()), line_of_error(&status)),
         };
         let first = match responses.next().await {

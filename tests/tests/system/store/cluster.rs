@@ -61,3 +61,17 @@ fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_chan
     cluster.etcdctl(&[fourth], "put last word")?;
     cluster.check_hashes(&[left[0], left[1], fourth])
 }
+
+#[test]
+fn watch_at_the_gateway_that_requires_a_leader_ends_without_one() -> Result<()> {
+    let mut cluster = StoreCluster::bootstrap(&[])?;
+    let request = tests::Curl::new(format!("{}/v3/watch", cluster.endpoints(&[0])));
+    let mut watch = request
+        .header("Grpc-Metadata-hasleader", "true")
+        .args(["--data", r#"{"create_request":{"key":"dw=="}}"#])
+        .stream()?;
+    watch.says("created", WAIT_TIMEOUT)?;
+    cluster.kill(1)?;
+    cluster.kill(2)?;
+    watch.says("etcdserver: no leader", WAIT_TIMEOUT)
+}
