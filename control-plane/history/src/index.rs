@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use api_machinery::{Status, Timestamp};
 use api_server::{Entry as StoreEntry, Revision, Store, StoreWatch, from_store};
-use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::journal::{self, ENTRY_BYTES, SECRETS, Scan};
+use crate::journal::{self, Deletion, ENTRY_BYTES, SECRETS, Scan};
 use crate::retention::{Weighed, excess};
 
 pub(crate) struct Index {
@@ -124,9 +123,9 @@ impl Index {
         }
     }
 
-    /// Returns the store keys of the journal entries to delete: those older than `oldest`, and enough others to bring the journal's total
+    /// Returns the journal entries to delete: those older than `oldest`, and enough others to bring the journal's total
     /// size down to `limit` bytes.
-    pub fn keys_to_delete(&self, limit: u64, oldest: Option<Timestamp>) -> Vec<[Bytes; 2]> {
+    pub fn deletions(&self, limit: u64, oldest: Option<Timestamp>) -> Vec<Deletion> {
         let oldest = oldest.map_or(i64::MIN, Timestamp::as_microsecond);
         let is_expired = |suffix: &Suffix| suffix.microsecond < oldest;
         let weigh = |entries: &BTreeMap<Suffix, Summary>| {
@@ -134,22 +133,24 @@ impl Index {
             kept.map(|(_, entry)| Weighed { id: entry.id, bytes: entry.weight() }).collect()
         };
         let dropped = excess(self.scopes.values().map(weigh).collect(), limit);
-        let mut keys = Vec::new();
+        let mut deletions = Vec::new();
         for (scope, entries) in &self.scopes {
             for (suffix, entry) in entries {
                 if is_expired(suffix) || dropped.binary_search(&entry.id).is_ok() {
                     let suffix = suffix.text();
-                    keys.push([journal::entry_key(scope, &suffix), journal::states_key(entry.is_secret, &suffix)]);
+                    let keys = [journal::entry_key(scope, &suffix), journal::states_key(entry.is_secret, &suffix)];
+                    deletions.push(Deletion { keys, weight: entry.weight() });
                 }
             }
         }
-        keys
+        deletions
     }
 }
 
 #[cfg(test)]
 mod tests {
     use api_server::{MemoryStore, Op, Txn};
+    use bytes::Bytes;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::select;
@@ -184,7 +185,7 @@ mod tests {
 
     /// Returns the store keys that must be deleted to trim the change journal to `limit` bytes and to entries not older than `oldest`. It
     /// decodes every entry instead of using the index, so that tests can compare the two results.
-    async fn by_scan(store: &dyn Store, limit: u64, oldest: Timestamp) -> Vec<[Bytes; 2]> {
+    async fn by_scan(store: &dyn Store, limit: u64, oldest: Timestamp) -> Vec<Deletion> {
         let all = Scan::new(store, &[]).collect(|_| true).await.unwrap();
         let mut scopes = BTreeMap::<&str, Vec<Weighed>>::new();
         for entry in &all {
@@ -195,7 +196,7 @@ mod tests {
         let goes = |entry: &&Entry| entry.change.time < oldest || dropped.contains(&entry.change.id);
         let keys = |entry: &Entry| {
             let rows = journal::rows(entry, Bytes::from_static(b"states"));
-            [rows[0].0.clone(), rows[1].0.clone()]
+            Deletion { keys: [rows[0].0.clone(), rows[1].0.clone()], weight: entry.weight() }
         };
         let mut keys = Vec::from_iter(all.iter().filter(goes).map(keys));
         keys.sort();
@@ -226,7 +227,7 @@ mod tests {
                     current.follow(store.read_index().await.unwrap()).await.unwrap();
                     let all = Scan::new(&store, &[]).collect(|_| true).await.unwrap();
                     assert_eq!(current.bytes, all.iter().map(Entry::weight).sum::<u64>());
-                    let mut keys = current.keys_to_delete(limit, Some(time(oldest)));
+                    let mut keys = current.deletions(limit, Some(time(oldest)));
                     keys.sort();
                     assert_eq!(keys, by_scan(&store, limit, time(oldest)).await);
                     journal::delete(&store, keys).await.unwrap();

@@ -33,8 +33,9 @@ pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcede
 /// the number of entries that remain after a trim, and so the cost of a scan.
 pub(crate) const ENTRY_BYTES: u64 = 4096;
 const PAGE_ENTRIES: usize = 4000;
-/// The number of journal entries that are deleted per transaction. A trim takes turns with all writers, each of whom adds one.
-const DELETIONS_PER_TXN: usize = 1024;
+/// The weight of the entries that one transaction deletes. The store reads what it deletes, and all other writes wait for that. A trim takes
+/// turns with the writers, so it would fall behind them with much less.
+const DELETED_BYTES_PER_TXN: u64 = 4 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -136,12 +137,24 @@ pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<St
     }
 }
 
-/// Deletes journal entries. Each is given by its two keys in the store: that of the entry itself, and that of the object's states before
-/// and after the change.
-pub(crate) async fn delete(store: &dyn Store, entries: Vec<[Bytes; 2]>) -> Result<(), Status> {
-    for entries in entries.chunks(DELETIONS_PER_TXN) {
-        let keys = entries.as_flattened().iter().cloned();
-        let then = keys.map(|key| Op::Delete { key }).collect();
+/// A journal entry that is to be deleted.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Deletion {
+    /// The key of the entry itself, and that of the object's states before and after the change.
+    pub keys: [Bytes; 2],
+    pub weight: u64,
+}
+
+/// Deletes journal entries, in transactions of a limited weight.
+pub(crate) async fn delete(store: &dyn Store, entries: Vec<Deletion>) -> Result<(), Status> {
+    let mut entries = entries.into_iter().peekable();
+    while entries.peek().is_some() {
+        let mut then = Vec::new();
+        let mut bytes = 0;
+        while let Some(entry) = entries.next_if(|entry| bytes == 0 || bytes + entry.weight <= DELETED_BYTES_PER_TXN) {
+            bytes += entry.weight;
+            then.extend(entry.keys.map(|key| Op::Delete { key }));
+        }
         store.txn(Txn { then, ..Txn::default() }).await.map_err(from_store)?;
     }
     Ok(())
@@ -216,10 +229,33 @@ impl<'a> Scan<'a> {
         let mut count = 0;
         while let Some(mut page) = self.next_page().await? {
             page.retain(&test);
-            let keys = page.iter().map(|entry| [entry.key(), entry.states_key()]).collect();
-            delete(self.store, keys).await?;
+            let deletion = |entry: &Entry| Deletion { keys: [entry.key(), entry.states_key()], weight: entry.weight() };
+            delete(self.store, page.iter().map(deletion).collect()).await?;
             count += page.len();
         }
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_server::MemoryStore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn purge_deletes_a_limited_weight_in_each_transaction() {
+        for (count, states_bytes, transactions) in [(20, 1_000_000, 5), (2, 9_000_000, 2), (1025, 0, 2)] {
+            let store = MemoryStore::default();
+            for number in 0..count {
+                let entry = Entry { suffix: suffix(number, 0), states_bytes, ..Entry::default() };
+                let put = |(key, value)| Op::Put { key, value, lease: 0 };
+                let then = rows(&entry, Bytes::new()).into_iter().map(put).collect();
+                store.txn(Txn { then, ..Txn::default() }).await.unwrap();
+            }
+            let before = store.read_index().await.unwrap();
+            assert_eq!(Scan::new(&store, &[]).delete(|_| true).await.unwrap(), count as usize);
+            assert_eq!(store.read_index().await.unwrap() - before, transactions, "{count} of {states_bytes}");
+        }
     }
 }

@@ -63,9 +63,9 @@ pub enum Pause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
     Enough,
-    /// The store is low on space, so the change journal stops growing. The store's next compaction may free enough.
+    /// The store's quota or this master's disk is low on space, so the change journal stops growing. The store's next compaction may free enough.
     Scarce,
-    /// The store's free space is almost exhausted, so entries are deleted from the change journal if that lasts.
+    /// The store's quota is almost exhausted, so entries are deleted from the change journal if that lasts.
     Critical,
 }
 

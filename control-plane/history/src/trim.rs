@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use api_machinery::{Status, Timestamp};
 use api_server::from_store;
-use bytes::Bytes;
 use health::{Check, ClockSteps};
 use tokio::sync::{Mutex, watch};
 
 use crate::index::Index;
+use crate::journal::Deletion;
 use crate::{History, Pause, Space, journal};
 
 /// The longest time between two measurements, and that while nothing is recorded.
@@ -21,11 +21,13 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The time after a start of the master or a jump of its clock during which no entry of the change journal expires, because the clock may
 /// be wrong.
 const CLOCK_DISTRUST: Duration = Duration::from_secs(3600);
-/// How long space must be critical before the journal is shrunk. A compaction of old revisions comes first.
+/// How long the quota must be critical before the journal is shrunk. A compaction of old revisions comes first.
 const CRITICAL_FOR: Duration = Duration::from_secs(15);
 /// The divisor that is applied to the journal's size limit. A master measures the journal each time it has added `limit / FRACTION` bytes.
 /// While space stays critical, the whole journal is also shrunk to `limit / FRACTION` bytes.
 const FRACTION: u64 = 16;
+/// The size from which a purge is advised to a store that is out of space. A full disk needs as much to recover.
+const WORTH_A_PURGE_BYTES: u64 = 16 << 20;
 const OVERSIZED_FIX: &str = "slow down the clients that write most, which `xebec history -A` shows";
 
 /// The index of the journal. It is loaded when it is first needed, and again after it has failed.
@@ -75,9 +77,13 @@ impl History {
             let shrinks = critical_since.is_some_and(|since| since.elapsed() >= CRITICAL_FOR);
             limit.send_replace(self.limits.bytes / if shrinks { FRACTION } else { 1 });
             let pause = self.pause().filter(|pause| !matches!(pause, Pause::Off));
+            let bytes = self.measured.load(Ordering::Relaxed);
             match &pause {
                 Some(why @ Pause::Oversized) => {
                     check.fail_with_fix(format_args!("changes are not recorded: {why}"), OVERSIZED_FIX)
+                }
+                Some(why) if self.master.is_out_of_space() && bytes >= WORTH_A_PURGE_BYTES => {
+                    check.fail_with_fix(format_args!("changes are not recorded: {why}"), &purge_fix(bytes))
                 }
                 Some(why) => check.fail(format_args!("changes are not recorded: {why}")),
                 None => check.pass(),
@@ -127,13 +133,13 @@ impl History {
         }
     }
 
-    /// Returns the keys of the entries that exceed the size `limit`, and of those that are older than `oldest`.
+    /// Returns the entries that exceed the size `limit`, and those that are older than `oldest`.
     async fn excess(
         &self,
         index: &SharedIndex,
         limit: u64,
         oldest: Option<Timestamp>,
-    ) -> Result<Vec<[Bytes; 2]>, Status> {
+    ) -> Result<Vec<Deletion>, Status> {
         let store = self.host().store();
         let loaded = if index.lock().await.is_none() { Some(Index::load(store).await?) } else { None };
         let newest = store.read_index().await.map_err(from_store)?;
@@ -142,8 +148,17 @@ impl History {
             return Ok(Vec::new());
         };
         current.follow(newest).await?;
-        Ok(index.insert(current).keys_to_delete(limit, oldest))
+        Ok(index.insert(current).deletions(limit, oldest))
     }
+}
+
+/// Returns the advice for a store that is out of space, and whose journal holds `bytes`.
+fn purge_fix(bytes: u64) -> String {
+    format!(
+        "make space as the check `store-space` says. If nothing else can go, `xebec history -A --purge` frees up to {} MiB within ten \
+        minutes, but nothing that happened before can then be undone",
+        bytes >> 20
+    )
 }
 
 #[cfg(test)]
