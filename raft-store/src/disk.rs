@@ -57,8 +57,7 @@ pub struct DiskStatus {
     pub enough_inodes: u64,
     /// Whether the disk has too few free bytes or inodes, or a write is waiting for space.
     pub is_low: bool,
-    /// Whether writes that need space are rejected. That is the case if this member's disk is low on space, and the other voters that have
-    /// space do not form a majority.
+    /// Whether all members reject the writes that need space, because too many voters have low disks. This member's need not be one of them.
     pub blocks_writes: bool,
     /// Whether a write has found the disk full and is waiting for space. Meanwhile the member applies no Raft log entries.
     pub is_waiting: bool,
@@ -68,7 +67,8 @@ pub struct DiskStatus {
     pub hung: Option<Duration>,
 }
 
-/// A message in which a member tells the other members whether its disk is low on space, and whether it rejects writes for that reason.
+/// A message in which a member tells the others whether its disk is low on space, and whether it has decided that writes stop. The leader
+/// decides that; beside version 0.7, members with a low disk do too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskNotice {
     pub is_low: bool,
@@ -82,8 +82,7 @@ pub struct Disk {
     threshold: Amount,
     reserve: Reserve,
     known: Mutex<DiskState>,
-    /// Whether writes must be rejected because a member has reported that its disk is low on space. It is derived from the reports in
-    /// `known`, and cached here because every write checks it.
+    /// Whether a notice in `known` says that writes stop. It is cached here because every write checks it.
     refuses_writes: AtomicBool,
     /// The number of writes that are waiting for space.
     waiting: AtomicUsize,
@@ -98,8 +97,7 @@ struct DiskState {
     free: Amount,
     measured: Instant,
     own: DiskNotice,
-    /// The notices in which other members report that their disks are low on space, keyed by member id. Each is stored with the time when
-    /// it arrived.
+    /// The notices of other members, keyed by member id. Each is stored with the time when it arrived.
     notices: BTreeMap<u64, (DiskNotice, Instant)>,
     shared_until: Instant,
 }
@@ -207,8 +205,8 @@ impl Disk {
         is_low
     }
 
-    /// Sets whether writes must be rejected because this member's disk is low on space, and discards other members' expired reports about
-    /// their disks. Returns this member's own report, which is to be sent to the other members.
+    /// Records whether this member has decided that writes stop, and discards other members' expired notices. Returns this member's own
+    /// notice, which is to be sent to the others.
     pub fn set_blocks_writes(&self, blocks_writes: bool) -> DiskNotice {
         let mut known = self.known.lock();
         known.own.blocks_writes = blocks_writes;
@@ -216,7 +214,7 @@ impl Disk {
         known.own
     }
 
-    /// Records another member's report of whether its disk is low on space.
+    /// Records another member's notice.
     pub fn note(&self, member: u64, notice: DiskNotice) {
         let mut known = self.known.lock();
         known.notices.insert(member, (notice, Instant::now()));
@@ -230,15 +228,23 @@ impl Disk {
         self.refuses_writes.store(!blocking.is_empty(), Ordering::Relaxed);
     }
 
-    /// Returns whether writes that need disk space are currently rejected, because a member has reported a low disk. Writes that may use
+    /// Returns whether writes that need disk space are currently rejected, because too many disks are low. Writes that may use
     /// the store's reserved disk space are exempt.
     pub fn refuses_writes(&self) -> bool {
         self.refuses_writes.load(Ordering::Relaxed)
     }
 
-    /// Returns the ids of the members, including this one, whose last report of low disk space satisfies the predicate `such`.
+    /// Returns the ids of the members, including this one, whose last notice satisfies the predicate `such`.
     pub fn members(&self, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
         self.known.lock().members(self.member, such)
+    }
+
+    /// While writes stop, returns the members whose disks are low. If their notices do not reach this member, it names the one that has
+    /// stopped the writes, which knows them.
+    pub fn blocking_members(&self) -> BTreeSet<u64> {
+        let deciding = self.members(|notice| notice.blocks_writes);
+        let low = self.members(|notice| notice.is_low);
+        if deciding.is_empty() || low.is_empty() { deciding } else { low }
     }
 
     pub fn status(&self) -> DiskStatus {
@@ -249,7 +255,7 @@ impl Disk {
             enough_bytes: self.enough().bytes,
             enough_inodes: self.enough().inodes,
             is_low: known.own.is_low,
-            blocks_writes: known.own.blocks_writes,
+            blocks_writes: self.refuses_writes(),
             is_waiting: self.is_waiting(),
             age: known.measured.elapsed(),
             hung: self.hung(),

@@ -33,7 +33,7 @@ pub fn expect(cluster: &Cluster, kind: Kind, targets: &[usize]) -> Option<Expect
     let (hosts, checks): (Vec<usize>, &[&str]) = match kind {
         Kind::Isolate | Kind::CutOff | Kind::OneWay if masters > 1 => (targets.into(), &["etcd"]),
         Kind::Kill | Kind::Pause if 2 * targets.len() >= masters => (others(), &["etcd"]),
-        Kind::FullDisk | Kind::FullInodes => (targets.into(), &["disk"]),
+        Kind::FullDisk | Kind::FullInodes => (targets.into(), &["disk", "store-space"]),
         Kind::NodeFullDisk | Kind::NodeFullInodes => (node(), &["disk"]),
         Kind::LinkFlap => (node(), &["routes", "api-server"]),
         _ => return None,
@@ -65,7 +65,9 @@ impl Expected {
             let Some(health) = health(cluster, host).await else {
                 return Noticed::Shown(after);
             };
-            let fails = |check: &&str| health.contains(&format!("[-]{check}"));
+            // A lack of space that all masters share leaves them ready.
+            let mark = |check: &str| if check == "store-space" { '!' } else { '-' };
+            let fails = |check: &&str| health.contains(&format!("[{}]{check}", mark(check)));
             if self.checks.iter().any(fails) {
                 return Noticed::Shown(after);
             }

@@ -46,7 +46,7 @@ pub(crate) async fn keep_clearing(store: &Store) {
 
 /// Makes one pass over the store's alarms, and clears those whose cause is gone. A starting master runs it before its first write.
 pub async fn clear_obsolete(store: &Store) {
-    for Alarm { member_id, kind } in store.known_alarms() {
+    for Alarm { member_id, kind } in store.stored_alarms() {
         let status = store.status();
         let owner = match status.members.iter().find(|member| member.id == member_id) {
             None => Owner::Removed,
@@ -54,8 +54,7 @@ pub async fn clear_obsolete(store: &Store) {
             Some(member) if crate::member::runs(member).await => Owner::Responding,
             Some(_) => Owner::Down,
         };
-        let has_space = has_space(status.db_size_in_use, store.quota_bytes()) && !store.disk_status().is_low;
-        if is_obsolete(kind, owner, has_space) {
+        if is_obsolete(kind, owner, has_space(status.db_size_in_use, store.quota_bytes())) {
             match store.alarm_deactivate(member_id, kind).await {
                 Ok(_) => {
                     tracing::info!(?kind, member = format!("{member_id:x}"), "cleared an alarm whose cause is gone")

@@ -1,5 +1,5 @@
-//! A master's health checks `disk`, for its own disk and damaged data, and `store-space`, for the alarm NOSPACE. While the disk is
-//! low, the node on this machine gets a share of the store's reserved disk space, so that it can terminate pods.
+//! A master's health checks `disk`, for troubles that the other masters do not have, and `store-space`, for a lack of space that stops the
+//! writes of all. While the disk is low, the node on this machine gets a share of the store's reserve, so that it can terminate pods.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,7 +26,7 @@ const FIX_CORRUPT: &str = "run `xebec member remove` for that master, then `xebe
 /// Reports the state of the disk and the store's alarms to `health` until `stop` is cancelled.
 pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: CancellationToken) {
     let check = health.check("disk", "check the disk of the data directory");
-    // All masters share this alarm, and still serve the deletions that end it. So it must not make them unready (ADR 0064).
+    // All masters share this problem, and still serve the deletions that end it. So it must not make them unready (ADR 0064).
     let space = health.check("store-space", FIX_QUOTA);
     let work = || async {
         tokio::join!(
@@ -52,16 +52,22 @@ async fn report(store: &Store, server: &Path, check: &Check, space: &Check) {
         };
         let damage =
             store.damage().map(|damage| (format!("the datastore is damaged: {damage}"), FIX_DAMAGE.to_owned()));
-        let own = damage.or_else(|| disk_problem(&store.disk_status(), server));
-        let is_only_space = own.is_none() && alarms.iter().all(|alarm| alarm.kind == AlarmKind::NoSpace);
-        let (affected, other) = if is_only_space { (space, check) } else { (check, space) };
-        affected.fail_each(own.or_else(|| alarm_problem(&alarms, name)));
-        other.pass();
+        let disk = store.disk_status();
+        let problem = disk_problem(&disk, server);
+        let (own, shared) = if is_unfit(&disk) { (problem, None) } else { (None, problem) };
+        let alarm = |kind| alarm_problem(&alarms, kind, name);
+        check.fail_each(damage.or(own).or_else(|| alarm(AlarmKind::Corrupt)));
+        space.fail_each(shared.or_else(|| alarm(AlarmKind::NoSpace)));
         health::tick(PERIOD).await;
     }
 }
 
-pub(crate) fn is_unresponsive(disk: &DiskStatus) -> bool {
+/// Returns whether this master's disk makes it serve worse than the others. A low disk does not once it stops the writes of all.
+pub(crate) fn is_unfit(disk: &DiskStatus) -> bool {
+    is_unresponsive(disk) || (disk.is_low && !disk.blocks_writes)
+}
+
+fn is_unresponsive(disk: &DiskStatus) -> bool {
     disk.age > STALE_AFTER || disk.hung.is_some()
 }
 
@@ -94,11 +100,10 @@ pub(crate) fn enough_space(disk: &DiskStatus) -> String {
     format!("{mebibytes} MiB and {} inodes", disk.enough_inodes)
 }
 
-/// Returns the cause and the fix of the most severe alarm, if any is raised.
-fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(String, String)> {
-    let worst = alarms.iter().max_by_key(|alarm| alarm.kind)?;
-    let master = name(worst.member_id);
-    Some(match worst.kind {
+/// Returns the cause and the fix of an alarm of this `kind`, if one is raised.
+fn alarm_problem(alarms: &[Alarm], kind: AlarmKind, name: impl Fn(u64) -> String) -> Option<(String, String)> {
+    let master = name(alarms.iter().find(|alarm| alarm.kind == kind)?.member_id);
+    Some(match kind {
         AlarmKind::NoSpace => (
             format!("the store is out of space: alarm NOSPACE of the master {master}"),
             format!("free space on the disk of {master}; {FIX_QUOTA}"),
@@ -177,12 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn most_severe_alarm_is_reported_with_the_name_of_its_master() {
-        let alarms = [(1, AlarmKind::Corrupt), (2, AlarmKind::NoSpace)];
-        let alarms = alarms.map(|(member_id, kind)| Alarm { member_id, kind });
-        let cause = |alarms| alarm_problem(alarms, |id| format!("m{id}")).map(|(cause, _)| cause);
-        assert_eq!(cause(&[]), None);
-        assert!(cause(&alarms).unwrap().ends_with("CORRUPT of the master m1"));
-        assert!(cause(&alarms[1..]).unwrap().ends_with("NOSPACE of the master m2"));
+    fn alarm_is_reported_with_the_name_of_its_master() {
+        let alarms = [Alarm { member_id: 2, kind: AlarmKind::NoSpace }];
+        let cause = |kind| alarm_problem(&alarms, kind, |id| format!("m{id}")).map(|(cause, _)| cause);
+        assert_eq!(cause(AlarmKind::Corrupt), None);
+        assert!(cause(AlarmKind::NoSpace).unwrap().ends_with("NOSPACE of the master m2"));
     }
 }

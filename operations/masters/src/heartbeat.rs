@@ -62,7 +62,7 @@ pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, reads: 
 /// Returns whether clients should avoid this master. The lease cannot show that, because a renewal needs only the leader. Nor can reads
 /// alone: a follower with a hung disk can still serve them for a while.
 fn must_withdraw(disk: &DiskStatus, can_read: bool) -> bool {
-    !can_read || crate::disk::is_unresponsive(disk) || (disk.is_low && !disk.blocks_writes)
+    !can_read || crate::disk::is_unfit(disk)
 }
 
 /// Creates this master's heartbeat key, and renews the key's lease until the lease is lost. The lease is left to expire while this

@@ -20,9 +20,6 @@ impl Master for JournalHost {
     }
 
     fn space(&self) -> Space {
-        if self.store.is_out_of_space() {
-            return Space::Critical;
-        }
         space(self.store.used_bytes(), self.store.quota_bytes(), self.store.disk_status().free_bytes)
     }
 
@@ -32,13 +29,9 @@ impl Master for JournalHost {
 }
 
 /// Classifies the space that is left for the journal, from the bytes that the store has `used`, its `quota` (0 for none), and the `free`
-/// bytes of its disk.
+/// bytes of its disk. Only the quota can be critical, because all masters share the journal, and the others' disks may have space.
 fn space(used: u64, quota: u64, free: u64) -> Space {
-    let of_disk = match free {
-        _ if free < DISK_RESERVE_BYTES * 3 / 2 => Space::Critical,
-        _ if free < DISK_RESERVE_BYTES * 2 => Space::Scarce,
-        _ => Space::Enough,
-    };
+    let of_disk = if free < DISK_RESERVE_BYTES * 2 { Space::Scarce } else { Space::Enough };
     of_disk.max(quota_space(used, quota))
 }
 
@@ -60,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_for_the_change_journal_is_rated_scarce_and_then_critical_as_disk_or_quota_fills_up() {
+    fn low_disk_makes_the_space_for_the_journal_scarce_and_only_the_quota_makes_it_critical() {
         // All in MiB. The reserve on the disk is 64.
         for (used, quota, free, expected) in [
             (790, 1000, 5000, Space::Enough),
@@ -71,7 +64,7 @@ mod tests {
             (34, 60, 5000, Space::Scarce),
             (9000, 0, 128, Space::Enough),
             (1, 1000, 127, Space::Scarce),
-            (1, 1000, 95, Space::Critical),
+            (1, 1000, 0, Space::Scarce),
         ] {
             let found = space(used << 20, quota << 20, free << 20);
             assert_eq!(found, expected, "{used} of {quota}, {free} free");

@@ -35,6 +35,8 @@ pub struct Redundancy {
     pub voters: usize,
     /// The size of the largest group of healthy voters that have disk space and reach each other.
     pub healthy_voters: usize,
+    /// The number of voters that would be healthy if their disks had space.
+    pub full_voters: usize,
     /// The masters of which it is not known whom they reach, or `None` in the report of a master that does not check that.
     pub unknown_views: Option<Vec<String>>,
     /// The voters without which the others have no healthy majority, although the cluster has one. Each is `master NAME` or `witness NAME`.
@@ -97,6 +99,7 @@ impl Redundancy {
             all.notes.extend(health.repairs.iter().filter_map(|repair| note_of(who, repair, now)));
         }
         all.healthy_voters = if all.voters > 2 { MemberHealth::largest_group(&healthy) } else { healthy.len() };
+        all.full_voters = healthy.iter().filter(|member| member.is_disk_low).count();
         all.unknown_views = Some(unknown_views);
         let is_needed = |member: &&Member| MemberHealth::is_needed(&healthy, member.health.id, all.voters / 2 + 1);
         all.needed = members.iter().filter(is_needed).map(|member| member.who.clone()).collect();
@@ -121,6 +124,9 @@ impl Redundancy {
     pub fn summary(&self) -> String {
         let answer = match (self.voters, self.failure_tolerance()) {
             (1, _) => return "the only voting master must not fail".to_owned(),
+            _ if self.healthy_voters <= self.voters / 2 && self.full_voters > 0 && !self.lacks_leader => {
+                "there is a quorum, but too few voters have disk space".to_owned()
+            }
             _ if self.healthy_voters <= self.voters / 2 => "there is no healthy majority".to_owned(),
             _ if self.lacks_leader => "there is no leader".to_owned(),
             (_, Some(0)) => "no master may fail now".to_owned(),

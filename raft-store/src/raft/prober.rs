@@ -111,7 +111,7 @@ impl Prober {
         }
     }
 
-    /// Tries the links between followers with large packets. Entries would otherwise be the first, when one of them has become the leader.
+    /// Tries a follower's links with large packets. Its clients' writes would otherwise be the first, or its entries once it leads.
     async fn run_large(&self) {
         loop {
             let is_suspect = self.members.lock().values().any(|member| member.loses_large_packets);
@@ -124,10 +124,15 @@ impl Prober {
         let (me, began) = (self.peers.me.member, Instant::now());
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
         let mut is_lost = false;
-        if id != me && leader.is_some_and(|leader| leader != me && leader != id) {
-            // A lost packet blocks its connection, and nothing else needs this one now.
+        if id != me && leader.is_some_and(|leader| leader != me) {
             let link = self.peers.link(id);
-            let Ok(connection) = link.connection(Lane::Entries).await else {
+            // A lost packet blocks its connection. The one for entries is idle, unless it carries proposals to the leader.
+            let connection = if leader == Some(id) {
+                link.separate_connection().await
+            } else {
+                link.connection(Lane::Entries).await
+            };
+            let Ok(connection) = connection else {
                 return;
             };
             let timeout = link.timers.response_timeout();
@@ -214,6 +219,7 @@ impl Prober {
             repairs: own.repairs.list(),
             caller_urls: members.log_id().zip(urls),
             unreachable: Some(unreachable),
+            decides_on_disks: true,
         }
     }
 
@@ -283,6 +289,16 @@ impl Prober {
         let members = self.members.lock();
         let reads = |id: &u64| *id == me || members.get(id).is_some_and(|member| member.report.format >= format);
         ids.contains(&me) && ids.iter().all(reads)
+    }
+
+    /// Returns whether this member must decide by itself whether its low disk stops writes, because a member of version 0.7 runs and may
+    /// lead. It cannot if it has missed a change of the voters, as a member that can write nothing does.
+    pub fn must_decide_on_own_disk(&self) -> bool {
+        let own = self.raft.server_metrics().borrow_watched().membership_config.log_id().map(|id| id.index);
+        let members = self.members.lock();
+        let mut reports = members.values().filter(|member| member.responds).map(|member| &member.report);
+        reports.clone().any(|report| !report.decides_on_disks)
+            && reports.all(|report| report.caller_urls.as_ref().map(|(id, _)| id.index) <= own)
     }
 
     /// Returns the member id of each voter, and whether it responds to this member's probes.

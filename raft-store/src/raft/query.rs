@@ -87,6 +87,9 @@ pub struct Report {
     /// The members that did not respond to this member's last probe. Version 0.6 does not report them.
     #[serde(default)]
     pub unreachable: Option<BTreeSet<u64>>,
+    /// Whether the member, when it leads, decides whether full disks stop writes. Version 0.7 leaves that to the members with those disks.
+    #[serde(default)]
+    pub decides_on_disks: bool,
 }
 
 /// A log index that a member has reported as durable on its disk. Its log must not end before this index, unless a repair has replaced its

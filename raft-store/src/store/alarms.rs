@@ -13,11 +13,16 @@ impl Store {
         Ok(AlarmResponse { revision: self.revision(), alarms: self.known_alarms() })
     }
 
-    /// Returns the active alarms that this member knows of, without contacting other members. A member whose disk blocks writes is listed
-    /// with NOSPACE for as long as it does, so that etcd's tools show why.
+    /// Returns the alarms in this member's state, which stay until they are deactivated.
+    pub fn stored_alarms(&self) -> Vec<Alarm> {
+        self.inner.view.load().alarms.list()
+    }
+
+    /// Returns the active alarms that this member knows of, without contacting other members. While low disks stop writes, their members are
+    /// listed with NOSPACE, so that etcd's tools show why.
     pub fn known_alarms(&self) -> Vec<Alarm> {
-        let mut alarms = self.inner.view.load().alarms.list();
-        for member_id in self.inner.disk.members(|notice| notice.blocks_writes) {
+        let mut alarms = self.stored_alarms();
+        for member_id in self.inner.disk.blocking_members() {
             let kind = AlarmKind::NoSpace;
             let alarm = Alarm { member_id, kind };
             if !alarms.contains(&alarm) {
@@ -27,7 +32,7 @@ impl Store {
         alarms
     }
 
-    /// Returns whether writes that need space are currently rejected, because a `NOSPACE` alarm is active or a disk is low on space.
+    /// Returns whether writes that need space are currently rejected, because a `NOSPACE` alarm is active or too many disks are low.
     pub fn is_out_of_space(&self) -> bool {
         self.inner.disk.refuses_writes() || self.inner.view.load().alarms.has(AlarmKind::NoSpace)
     }

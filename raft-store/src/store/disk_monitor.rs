@@ -1,33 +1,27 @@
 //! Measures the free disk space every second, since the kernel has no event for a disk that fills up. A member that is low on space
-//! notifies the others and transfers its leadership. It blocks writes only if the others have no majority without it. A leader whose disk
-//! is hung also transfers its leadership.
+//! notifies the others and transfers its leadership. The leader decides whether writes stop (docs/adr/0062). A leader whose disk is hung
+//! also transfers its leadership.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::join_all;
-use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::proposals::Proposals;
-use crate::command::Command;
 use crate::disk::{Disk, DiskNotice};
 use crate::peer::{Kind, Peers};
-use crate::raft::{
-    Applied, ClusterInfo, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor,
-};
-use crate::{Alarm, AlarmKind, Leadership, limits};
+use crate::raft::{Applied, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor};
+use crate::{Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 pub struct DiskMonitor {
     pub disk: Arc<Disk>,
     pub view: Arc<ArcSwap<Applied>>,
-    pub proposals: Arc<Proposals>,
     pub raft: Raft,
     pub peers: Arc<Peers>,
     pub prober: Arc<Prober>,
@@ -35,18 +29,6 @@ pub struct DiskMonitor {
     pub leadership: watch::Receiver<Leadership>,
     /// How long this member waits for another member to take over, after it has begun to transfer its leadership.
     pub transfer_timeout: Duration,
-}
-
-/// The state that the disk monitor keeps while this member's disk is low on space.
-#[derive(Default)]
-struct LowDisk {
-    /// When each other voter last answered this member's report of low disk space. For a voter that has not answered yet, it is the time
-    /// when the first report was sent.
-    responded: BTreeMap<u64, Instant>,
-    /// The log index of the newest membership in the answers to the last report.
-    membership_index: Option<u64>,
-    /// The members to which a leadership transfer has failed.
-    tried: BTreeSet<u64>,
 }
 
 impl DiskMonitor {
@@ -64,7 +46,8 @@ impl DiskMonitor {
     async fn monitor(&self) {
         let mut ticks = interval(limits::DISK_LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut low_disk = None;
+        let mut sent = DiskNotice::default();
+        // The members to which a transfer of leadership has failed.
         let mut tried = BTreeSet::new();
         loop {
             ticks.tick().await;
@@ -73,87 +56,66 @@ impl DiskMonitor {
                 self.hand_over("does not finish its writes", BTreeSet::new(), &mut tried).await;
                 continue;
             }
+            let is_low = self.disk.measure();
+            if let Some(stops) = self.stops_writes(is_low) {
+                let notice = self.disk.set_blocks_writes(stops);
+                // A notice is repeated for as long as it holds, and withdrawn once.
+                if notice != DiskNotice::default() || sent != notice {
+                    self.notify_peers(notice).await;
+                }
+                sent = notice;
+            }
+            let mut unfit = self.disk.members(|notice| notice.is_low);
             // A stalled leader hands over without waiting for this monitor.
-            if self.prober.integrity.damage.lock().is_some() && !self.prober.integrity.is_stalled() {
+            let is_damaged = self.prober.integrity.damage.lock().is_some() && !self.prober.integrity.is_stalled();
+            if is_low {
+                unfit.extend(self.lagging());
+                self.hand_over("is nearly full", unfit, &mut tried).await;
+            } else if is_damaged {
                 // It could not send its state to a member that needs it.
-                let mut unfit = self.disk.members(|notice| notice.is_low);
                 unfit.extend(self.prober.damaged());
                 self.hand_over("holds damaged data", unfit, &mut tried).await;
             } else {
                 tried.clear();
             }
-            if self.disk.measure() {
-                self.step_back(low_disk.get_or_insert_default()).await;
-            } else {
-                let notice = self.disk.set_blocks_writes(false);
-                if let Some(ended) = &mut low_disk.take() {
-                    self.notify_peers(notice, ended).await;
-                }
-            }
-            self.clear_old_alarms().await;
         }
     }
 
-    async fn step_back(&self, low_disk: &mut LowDisk) {
-        let own = self.peers.me.member;
-        let stored = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        let voters: BTreeSet<u64> = stored.voter_ids().collect();
-        // Raft has only just started.
+    /// Returns whether this member must tell all members to stop writes, or `None` if Raft has only just started.
+    fn stops_writes(&self, is_low: bool) -> Option<bool> {
+        let voters = BTreeSet::from_iter(self.raft.voter_ids());
         if voters.is_empty() {
-            return;
-        }
-        low_disk.responded.retain(|id, _| voters.contains(id));
-        for id in voters.iter().filter(|id| **id != own) {
-            low_disk.responded.entry(*id).or_insert_with(Instant::now);
+            return None;
         }
         let low = self.disk.members(|notice| notice.is_low);
-        let has_space = |id: u64| {
-            let responded = low_disk.responded.get(&id);
-            responded.is_some_and(|at| at.elapsed() < limits::DISK_NOTICE_HOLDS) && !low.contains(&id)
-        };
-        // A member that can write nothing misses changes of the voters, and then cannot tell whether it is needed.
-        let is_current = low_disk.membership_index <= stored.log_id().map(|id| id.index);
-        let notice = self.disk.set_blocks_writes(is_current && is_needed(own, &voters, has_space));
-        self.notify_peers(notice, low_disk).await;
-        let mut unfit = low;
-        // A leader that can write no more must make way even for the witness, which any transfer lets the others elect.
-        if !self.disk.is_waiting()
-            && let Ok((membership, facts)) = self.reconfigure.look(&self.raft)
-        {
-            unfit.extend(lagging(&membership, &facts, self.view.load().log_id.map(|id| id.index)));
+        let leads = self.leadership.borrow().is_leader || voters == BTreeSet::from([self.peers.me.member]);
+        let is_low_voter = is_low && voters.contains(&self.peers.me.member);
+        let decides = leads || (is_low_voter && self.prober.must_decide_on_own_disk());
+        if !decides || low.is_empty() {
+            return Some(false);
         }
-        self.hand_over("is nearly full", unfit, &mut low_disk.tried).await;
+        let responding = self.prober.health().members.into_iter().filter(|member| member.responds);
+        Some(lacks_space(&voters, &responding.map(|member| member.id).collect(), &low))
     }
 
-    /// Sends the state of this member's disk to the other voters. The notice is carried in a `Kind::Members` call, because the peer
-    /// protocol has no call for it, and a peer closes the connection on a call that it does not know.
-    async fn notify_peers(&self, notice: DiskNotice, low_disk: &mut LowDisk) {
+    /// Sends `notice` to the other members. It is carried in a `Kind::Members` call, because the peer protocol has no call for it, and a peer
+    /// closes the connection on a call that it does not know.
+    async fn notify_peers(&self, notice: DiskNotice) {
         let body = Bytes::from(serde_json::to_vec(&notice).expect("it is JSON"));
-        let calls = low_disk.responded.iter_mut().map(|(id, responded)| {
-            let (link, body) = (self.peers.link(*id), body.clone());
-            async move {
-                let answer = link.call(Kind::Members, body, limits::DISK_LOOK_INTERVAL).await.ok()?;
-                *responded = Instant::now();
-                serde_json::from_slice::<ClusterInfo>(&answer).ok()?.membership_index
-            }
-        });
-        low_disk.membership_index = join_all(calls).await.into_iter().flatten().max();
+        let others = self.peers.roster().incarnations.into_keys().filter(|id| *id != self.peers.me.member);
+        let links = Vec::from_iter(others.map(|id| self.peers.link(id)));
+        // A notice that is lost is repeated, or the one before it expires.
+        join_all(links.iter().map(|link| link.call(Kind::Members, body.clone(), limits::DISK_LOOK_INTERVAL))).await;
     }
 
-    /// Clears the `NOSPACE` alarms that members older than Xebec 0.3 raise when their disk is low on space. Such a member clears its own
-    /// alarm, but cannot once it is upgraded, removed or down, so this function does it then. If the member comes back with the old version
-    /// and a low disk, it raises the alarm again.
-    async fn clear_old_alarms(&self) {
-        let alarms = self.view.load().alarms.clone();
-        let for_disk = |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && alarms.is_automatic(*alarm) == Some(true);
-        for alarm in alarms.list().into_iter().filter(for_disk) {
-            let facts = self.reconfigure.look(&self.raft).map(|(_, facts)| facts);
-            let is_gone = facts.is_ok_and(|facts| !facts.active.contains(&alarm.member_id));
-            if alarm.member_id == self.peers.me.member || is_gone {
-                let command = Command::Alarm { alarm, on: false, automatic: true };
-                // If it is still there in the next round, it is proposed again.
-                let _ = timeout(limits::DISK_LOOK_INTERVAL, self.proposals.propose(command)).await;
+    /// Returns the voters to which a leader with a low disk should not hand over yet.
+    fn lagging(&self) -> Vec<u64> {
+        match self.reconfigure.look(&self.raft) {
+            // A leader that can write no more must make way even for the witness, which any transfer lets the others elect.
+            Ok((membership, facts)) if !self.disk.is_waiting() => {
+                lagging(&membership, &facts, self.view.load().log_id.map(|id| id.index))
             }
+            _ => Vec::new(),
         }
     }
 
@@ -187,11 +149,11 @@ impl DiskMonitor {
     }
 }
 
-/// Returns whether the cluster needs the member `own` to commit writes. That is the case if it is a voter, and the other voters that have
-/// disk space do not form a majority.
-fn is_needed(own: u64, voters: &BTreeSet<u64>, has_space: impl Fn(u64) -> bool) -> bool {
-    let others = voters.iter().filter(|id| **id != own && has_space(**id));
-    voters.contains(&own) && 2 * others.count() <= voters.len()
+/// Returns whether writes must stop: a voter's disk is `low`, and the `responding` voters with space are no majority. Without a low disk,
+/// that is a lost quorum, which has other remedies.
+fn lacks_space(voters: &BTreeSet<u64>, responding: &BTreeSet<u64>, low: &BTreeSet<u64>) -> bool {
+    let with_space = voters.intersection(responding).filter(|id| !low.contains(id));
+    !voters.is_disjoint(low) && 2 * with_space.count() <= voters.len()
 }
 
 /// Returns the voters that neither keep up nor have the leader's `applied` entries. They cannot win an election, and each change of the
@@ -209,24 +171,31 @@ fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use openraft::async_runtime::WatchReceiver;
+
     use super::*;
     use crate::peer::PeerError;
 
     #[test]
-    fn member_with_a_low_disk_blocks_writes_only_if_voters_with_free_space_lack_a_majority() {
-        for (voters, with_space, needed) in [
-            (&[1][..], &[][..], true),
-            (&[1, 2], &[2], true),
-            (&[1, 2, 3], &[2, 3], false),
-            (&[1, 2, 3], &[3], true),
-            (&[1, 2, 3, 4, 5], &[2, 3, 4], false),
-            (&[1, 2, 3, 4, 5], &[2, 3], true),
-            // A learner.
-            (&[2], &[], false),
+    fn writes_stop_only_if_a_voter_is_low_and_the_responding_voters_with_space_lack_a_majority() {
+        let set = |ids: &[u64]| ids.iter().copied().collect();
+        for (voters, responding, low, expected) in [
+            (&[1][..], &[1][..], &[1][..], true),
+            (&[1, 2], &[1, 2], &[2], true),
+            (&[1, 2, 3], &[1, 2, 3], &[3], false),
+            (&[1, 2, 3], &[1, 2], &[3], false),
+            (&[1, 2, 3], &[1, 3], &[3], true),
+            (&[1, 2, 3], &[1, 2, 3], &[2, 3], true),
+            (&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], &[4, 5], false),
+            (&[1, 2, 3, 4, 5], &[1, 2, 4, 5], &[4, 5], true),
+            // A lost quorum, also beside a learner with a low disk.
+            (&[1, 2, 3], &[1], &[], false),
+            (&[1, 2, 3], &[1, 4], &[4], false),
         ] {
-            let set = voters.iter().copied().collect();
-            let found = is_needed(1, &set, |id| with_space.contains(&id));
-            assert_eq!(found, needed, "{with_space:?} of {voters:?}");
+            let found = lacks_space(&set(voters), &set(responding), &set(low));
+            assert_eq!(found, expected, "of {voters:?}, {responding:?} respond and {low:?} are low");
         }
     }
 
@@ -250,31 +219,10 @@ mod tests {
         store.shutdown().await;
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn low_disk_alarms_of_older_versions_are_cleared_and_other_alarms_stay() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = crate::Store::open(crate::Config::new(dir.path())).await.unwrap();
-        let (own, removed, over_quota) = (store.status().member_id, 7, 8);
-        let kind = AlarmKind::NoSpace;
-        for (member_id, automatic) in [(over_quota, false), (own, true), (removed, true)] {
-            let (alarm, on) = (Alarm { member_id, kind }, true);
-            let raise = Command::Alarm { alarm, on, automatic };
-            store.inner.proposals.propose(raise).await.unwrap();
-        }
-        let cleared = async {
-            while store.known_alarms().len() > 1 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(Duration::from_secs(60), cleared).await.unwrap();
-        assert_eq!(store.known_alarms()[0].member_id, over_quota);
-        store.shutdown().await;
-    }
-
     #[test]
     fn leadership_is_transferred_to_the_most_up_to_date_responsive_voter_that_is_not_excluded() {
         let voters = [BTreeSet::from([1, 2, 3, 4])];
-        let nodes = std::collections::BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));
+        let nodes = BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));
         let membership = Membership::new(voters.to_vec(), nodes).unwrap();
         let check = |active: &[u64], unfit: &[u64], expect| {
             let facts = Facts {

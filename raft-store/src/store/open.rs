@@ -256,7 +256,6 @@ impl Shared {
         let monitor = DiskMonitor {
             disk: self.disk.clone(),
             view: self.view.clone(),
-            proposals: self.proposals.clone(),
             raft: node.raft.clone(),
             prober: node.prober.clone(),
             peers: node.peers.clone(),

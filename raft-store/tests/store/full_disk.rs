@@ -1,7 +1,7 @@
 //! Tests the store on disks that run out of space or inodes, using small in-memory file systems. Needs root.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raft_store::*;
 use testbed_core::fill_disk::{self, SmallDisk};
@@ -234,5 +234,44 @@ async fn writes_are_rejected_while_the_quorum_depends_on_a_member_that_is_low_on
     cluster.start(third).await;
     until(|| !cluster.member(healthy).is_out_of_space()).await;
     put(cluster.member(healthy), "k", "x").await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_with_a_low_disk_and_a_cut_link_stops_no_writes() {
+    let low = 0;
+    let cluster = Cluster::bootstrap_with(3, |config| {
+        if config.name == "m0" {
+            config.disk_reserve_bytes = NEVER_ENOUGH_BYTES;
+        }
+    })
+    .await;
+    let leader = cluster.leader(Some(low)).await;
+    let follower = 3 - leader;
+    cluster.switch.cut_link(cluster.url(low), cluster.url(follower));
+    let end = Instant::now() + limits::DISK_NOTICE_HOLDS + 3 * limits::DISK_LOOK_INTERVAL;
+    while Instant::now() < end {
+        for at in [leader, follower] {
+            put(cluster.member(at), "k", "v").await;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_learns_that_writes_stop_and_names_the_low_disks() {
+    let healthy = 2;
+    let cluster = Cluster::bootstrap_with(3, |config| {
+        if config.name != "m2" {
+            config.disk_reserve_bytes = NEVER_ENOUGH_BYTES;
+        }
+    })
+    .await;
+    let healthy = cluster.member(healthy).status().member_id;
+    for store in cluster.members.iter().flatten() {
+        until(|| store.disk_status().blocks_writes && store.known_alarms().len() == 2).await;
+        assert!(store.known_alarms().iter().all(|alarm| alarm.member_id != healthy));
+    }
     cluster.close().await;
 }

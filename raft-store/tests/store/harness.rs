@@ -24,6 +24,8 @@ pub struct Switch(Arc<watch::Sender<Wires>>);
 struct Wires {
     /// The URLs of the members that are cut off in both directions.
     cut: BTreeSet<String>,
+    /// The pairs of URLs between which nothing passes.
+    cut_links: BTreeSet<[String; 2]>,
     /// The number of bytes that other members have sent to each URL.
     sent: BTreeMap<String, u64>,
     /// For each member's URL, the total number of bytes sent to it after which the member is cut off automatically.
@@ -41,6 +43,10 @@ impl Switch {
         self.0.send_modify(|wires| {
             wires.cut.insert(url.to_owned());
         });
+    }
+
+    pub fn cut_link(&self, one: String, other: String) {
+        self.0.send_modify(|wires| wires.cut_links.extend([[one.clone(), other.clone()], [other, one]]));
     }
 
     pub fn heal(&self, url: &str) {
@@ -81,7 +87,7 @@ impl Switch {
 
     fn is_cut(&self, urls: &[String; 2]) -> bool {
         let wires = self.0.borrow();
-        urls.iter().any(|url| wires.cut.contains(url))
+        wires.cut_links.contains(urls) || urls.iter().any(|url| wires.cut.contains(url))
     }
 }
 

@@ -98,3 +98,10 @@ fn voter_is_needed_only_if_the_others_cannot_go_on_without_it() {
     assert_eq!(assess(3, |member| member.is_disk_low = true).needed, ["master 1", "master 2"]);
     assert!(assess(5, |member| member.is_disk_low = true).needed.is_empty());
 }
+
+#[test]
+fn full_disks_do_not_read_like_a_lost_quorum() {
+    let full = Redundancy { healthy_voters: 0, ..assess(3, |member| member.is_disk_low = true) };
+    assert!(full.summary().starts_with("there is a quorum, but too few voters have disk space"));
+    assert!(Redundancy { lacks_leader: true, ..full }.summary().starts_with("there is no healthy majority"));
+}

@@ -24,6 +24,19 @@ fn status_promises_no_failover_while_the_followers_cannot_reach_each_other() -> 
 }
 
 #[test]
+fn status_names_a_follower_whose_large_packets_do_not_reach_the_leader() -> Result<()> {
+    let network = Network::new()?;
+    let [leader, follower, _third] = three_masters(&network, &[])?;
+    let rules = format!(
+        "table ip mtu {{ chain in {{ type filter hook input priority 0; ip saddr {} meta length > 1450 drop; }}; }}\n",
+        follower.host.address
+    );
+    tests::run(leader.host.command("nft").args(["-f", "-"]), &rules)?.ok()?;
+    let names_it = || contains(&problems(&leader)?, "the master master-2 cannot reach it");
+    eventually("the status names the link", WAIT_TIMEOUT, names_it)
+}
+
+#[test]
 fn master_that_is_retired_as_in_k3s_is_named_by_the_deletion_the_status_and_a_join() -> Result<()> {
     let network = Network::new()?;
     let [mut first, _second, mut third] = three_masters(&network, &[])?;
