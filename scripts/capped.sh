@@ -4,6 +4,7 @@
 # capped.sh --remove NAME: kills all that runs in those cgroups, and removes them.
 # capped.sh --memory NAME BYTES PID: limits the memory that a running process and its new children take from now on.
 # capped.sh --lift NAME: ends that limit, and leaves the processes running.
+# capped.sh --cpu NAME PERCENT PID: limits a running process to that share of one core.
 set -euo pipefail
 
 [[ -n ${XEBEC_SANDBOX-} ]] || { echo "error: run $0 through scripts/sandbox.sh" >&2; exit 2; }
@@ -21,6 +22,21 @@ case ${1-} in
     mkdir -p "$own"
     echo "$3" >"$own/$memory_limit"
     [ ! -e "$own/$swap_limit" ] || echo 0 >"$own/$swap_limit"
+    echo "$4" >"$own/cgroup.procs"
+    ;;
+--cpu)
+    # A short period makes the process slow, where the default would pause it for long.
+    period=20000 quota=$(($3 * 200))
+    if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+        own=/sys/fs/cgroup/${2:?the name is missing}
+        mkdir "$own"
+        echo "$quota $period" >"$own/cpu.max"
+    else
+        own=/sys/fs/cgroup/cpu/${2:?the name is missing}
+        mkdir "$own"
+        echo "$period" >"$own/cpu.cfs_period_us"
+        echo "$quota" >"$own/cpu.cfs_quota_us"
+    fi
     echo "$4" >"$own/cgroup.procs"
     ;;
 --lift)
@@ -62,7 +78,7 @@ case ${1-} in
     exec "${@:2}"
     ;;
 '' | -*)
-    echo "usage: $0 NAME BYTES PIDS COMMAND... | --remove NAME | --memory NAME BYTES PID | --lift NAME" >&2
+    echo "usage: $0 NAME BYTES PIDS COMMAND... | --remove NAME | --memory NAME BYTES PID | --lift NAME | --cpu NAME PERCENT PID" >&2
     exit 2
     ;;
 *)

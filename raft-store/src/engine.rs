@@ -35,10 +35,19 @@ pub use files::copy_database;
 use files::{failed, has_rows};
 use merges::Merges;
 
+/// What a write does while RocksDB holds writes back, because its flushes or merges are behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stall {
+    Wait,
+    GiveUp,
+}
+
 /// The open RocksDB database that holds the store's state.
 pub struct Engine {
     db: Arc<DB>,
     write_options: WriteOptions,
+    /// The options of a write that gives up at a stall.
+    impatient_options: WriteOptions,
     block_cache: Option<Cache>,
     block_cache_bytes: usize,
     merges: Arc<Merges>,
@@ -129,11 +138,10 @@ impl Engine {
         let families = families.into_iter().chain([default_family()]);
         let db = Arc::new(DB::open_cf_descriptors(&options, path, families).map_err(failed)?);
         merges.attach(&db);
-        let mut write_options = WriteOptions::default();
-        write_options.disable_wal(true);
         let engine = Self {
             db,
-            write_options,
+            write_options: write_options(Stall::Wait),
+            impatient_options: write_options(Stall::GiveUp),
             damage: OnceLock::new(),
             block_cache: Some(cache),
             block_cache_bytes,
@@ -165,6 +173,7 @@ impl Engine {
         let engine = Self {
             db,
             write_options: WriteOptions::default(),
+            impatient_options: WriteOptions::default(),
             block_cache: None,
             block_cache_bytes: 0,
             merges: Arc::default(),
@@ -229,34 +238,34 @@ impl Engine {
 
     /// Writes a batch atomically.
     pub fn commit(&self, writes: &WriteSet) -> Result<(), EngineError> {
-        self.write(writes, |_, _| None)
+        self.commit_applied(writes, false, Stall::Wait).map(drop)
     }
 
-    /// Writes a batch like [`Self::commit`], but stores each large value only once: the row in the column family `current` holds a
-    /// reference to the value in `rev` instead of a copy. The data directory's format must support such references.
-    pub fn commit_with_references(&self, writes: &WriteSet) -> Result<(), EngineError> {
-        self.write(writes, |family, row| references::in_place_of(family, row, writes))
-    }
-
-    fn write(
-        &self,
-        writes: &WriteSet,
-        in_place_of: impl Fn(Family, &[u8]) -> Option<Vec<u8>>,
-    ) -> Result<(), EngineError> {
+    /// Writes a batch like [`Self::commit`]. Returns false if it has given up at a stall, and written nothing.
+    ///
+    /// If it `uses_references`, each large value is stored only once: the row in the column family `current` holds a reference to the value
+    /// in `rev` instead of a copy. The data directory's format must support that.
+    pub fn commit_applied(&self, writes: &WriteSet, uses_references: bool, stall: Stall) -> Result<bool, EngineError> {
         let mut batch = WriteBatch::default();
         for family in Family::ALL {
             let handle = self.family(family);
             for (key, change) in writes.family(family) {
                 match change {
                     Some(value) => {
-                        let reference = in_place_of(family, value);
+                        let reference =
+                            if uses_references { references::in_place_of(family, value, writes) } else { None };
                         batch.put_cf(handle, key, reference.as_deref().unwrap_or(value));
                     }
                     None => batch.delete_cf(handle, key),
                 }
             }
         }
-        self.db.write_opt(batch, &self.write_options).map_err(|error| self.failed(error))
+        let options = if stall == Stall::Wait { &self.write_options } else { &self.impatient_options };
+        match self.db.write_opt(batch, options) {
+            Ok(()) => Ok(true),
+            Err(error) if stall == Stall::GiveUp && error.kind() == rocksdb::ErrorKind::Incomplete => Ok(false),
+            Err(error) => Err(self.failed(error)),
+        }
     }
 
     /// Makes everything written so far durable.
@@ -335,6 +344,13 @@ impl<'a> Bulk<'a> {
     pub fn finish(mut self) -> Result<(), EngineError> {
         self.write()
     }
+}
+
+fn write_options(stall: Stall) -> WriteOptions {
+    let mut options = WriteOptions::default();
+    options.disable_wal(true);
+    options.set_no_slowdown(stall == Stall::GiveUp);
+    options
 }
 
 /// Returns the descriptor of the default column family, which stays empty. Its write buffer still matters: after a flush has found the disk

@@ -94,5 +94,6 @@ pub use restore::{
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};
 pub use survey::{MemberSurvey, survey};
+pub use threads::on_another_thread;
 pub use types::*;
 pub use watch::Watcher;

@@ -45,6 +45,18 @@ pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
 
+/// The most keys that a command may name and still be applied on Raft's thread. An ordinary write of Kubernetes names fewer.
+pub(crate) const BRIEF_COMMAND_KEYS: usize = 16;
+/// How long Raft's thread applies commands before it turns to heartbeats and its other tasks.
+pub(crate) const APPLY_TURN: Duration = Duration::from_millis(10);
+/// The number of changed keys from which going through them takes too long for Raft's thread. Their watch events are then handled on other
+/// threads, and the row cache is emptied instead of updated.
+pub const MANY_CHANGED_KEYS: usize = 8192;
+/// The size in bytes of the committed entries that a follower has yet to apply, above which it takes no further entries.
+pub(crate) const APPLY_BACKLOG_BYTES: usize = LOG_CACHE_BYTES;
+/// The number of committed entries that a follower has yet to apply, above which it takes no further entries.
+pub(crate) const APPLY_BACKLOG_ENTRIES: u64 = 1024;
+
 /// The number of concurrent commands above which a cluster's only voter stops waiting for more. With at most this many, it waits briefly
 /// before it writes the next log entry, so that the clients that it has just answered can add their next commands to that entry.
 pub const GATHERED_COMMANDS: usize = 32;
@@ -231,8 +243,7 @@ pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 pub const BALLAST_INODES: u64 = 192;
 /// The disk space of each reserved inode. It holds RocksDB's options of 40 KB, or a manifest of several hundred files.
 pub const RESERVED_FILE_BYTES: u64 = 64 * 1024;
-/// How long a member's report about its free disk space stays valid after it arrives. A member that acknowledges such a report is assumed
-/// to have enough space for the same time, unless it has reported otherwise.
+/// How long a member's notice about its disk, or the leader's notice that writes stop, stays valid after it arrives.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
 /// The interval between measurements of the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);

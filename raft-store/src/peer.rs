@@ -27,7 +27,7 @@ pub use handshake::{Hello, LocalMember, Rejection};
 pub use link::{Lane, Link, PeerError, Peers, introduce};
 pub use message::{
     Appended, decode_append, decode_append_response, decode_proposal, encode_append, encode_append_response,
-    encode_proposal,
+    encode_proposal, has_entries,
 };
 pub use net::{PeerListener, PeerNetwork, PeerStream};
 pub use server::{Reply, Service, listen, serve_all};

@@ -20,6 +20,7 @@ pub mod messages;
 mod network;
 mod node;
 mod observe;
+mod pacing;
 mod prober;
 pub mod query;
 mod reconfigure;

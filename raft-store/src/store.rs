@@ -30,6 +30,8 @@ pub(crate) mod proposals;
 pub(crate) mod quota;
 pub(crate) mod read_index;
 mod response_budget;
+#[cfg(test)]
+mod slow_apply_test;
 mod startup;
 mod to_leader;
 

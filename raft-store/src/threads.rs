@@ -86,6 +86,16 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     })
 }
 
+/// Runs `work` on a thread for blocking work. A panic of `work` continues in the caller.
+pub async fn on_another_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops the caller next.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
 /// A handle to a future that runs in the background, on its own thread with its own async runtime.
 pub enum Background {
     Thread(std::thread::JoinHandle<()>),

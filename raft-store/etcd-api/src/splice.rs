@@ -36,11 +36,13 @@ pub(crate) struct WatchReply {
     pub events: Vec<Arc<store::Event>>,
     /// Whether the watcher asked for the previous key-value pair in each event.
     pub prev_kv: bool,
+    /// The encoding of the whole response, if it was made ahead.
+    pub encoding: Option<Bytes>,
 }
 
 impl From<pb::WatchResponse> for WatchReply {
     fn from(head: pb::WatchResponse) -> Self {
-        Self { head, events: Vec::new(), prev_kv: false }
+        Self { head, events: Vec::new(), prev_kv: false, encoding: None }
     }
 }
 
@@ -52,7 +54,18 @@ impl WatchReply {
         pb::WatchResponse { events, ..self.head }
     }
 
+    /// Encodes the reply now, so that its connection's thread only has to copy it.
+    pub fn encoded_ahead(self) -> Self {
+        let mut out = BytesMut::new();
+        let encoding = self.encode(&mut out).ok().map(|()| out.freeze());
+        Self { encoding, ..self }
+    }
+
     fn encode(&self, out: &mut impl BufMut) -> Result<(), prost::EncodeError> {
+        if let Some(encoding) = &self.encoding {
+            out.put_slice(encoding);
+            return Ok(());
+        }
         self.head.encode(out)?;
         for event in &self.events {
             let encoded = encoded(event);
@@ -183,7 +196,7 @@ impl Decoder for SpliceCodec {
 mod tests {
     use super::*;
 
-    fn check(kind: store::EventKind, prev_kv: bool) {
+    fn check(kind: store::EventKind, prev_kv: bool, is_ahead: bool) {
         let kv = store::KeyValue {
             key: "k".into(),
             value: vec![b'v'; 300].into(),
@@ -202,7 +215,9 @@ mod tests {
             head: pb::WatchResponse { watch_id: 5, ..Default::default() },
             events: vec![Arc::new(event)],
             prev_kv,
+            encoding: None,
         };
+        let response = if is_ahead { response.encoded_ahead() } else { response };
         let mut bytes = BytesMut::new();
         response.encode(&mut bytes).expect("there is room");
         let length = response.head.encoded_len() + event_len(&response.events[0], prev_kv);
@@ -214,8 +229,9 @@ mod tests {
     #[test]
     fn watch_response_assembled_from_encoded_parts_equals_the_protobuf_encoding() {
         for prev_kv in [false, true] {
-            check(store::EventKind::Put, prev_kv);
-            check(store::EventKind::Delete, prev_kv);
+            check(store::EventKind::Put, prev_kv, false);
+            check(store::EventKind::Delete, prev_kv, false);
+            check(store::EventKind::Delete, prev_kv, true);
         }
     }
 }

@@ -129,7 +129,7 @@ pub(crate) async fn start(front: Front, target: Target, mut queries: mpsc::Recei
             Ok(batch) if batch.events.is_empty() => {}
             Ok(batch) => {
                 told = batch.revision;
-                for response in replies(&front, id, batch, prev_kv, fragment) {
+                for response in prepare(&front, id, batch, prev_kv, fragment).await {
                     if responses.send(Ok(response)).await.is_err() {
                         return;
                     }
@@ -163,11 +163,26 @@ fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchReply {
         .into()
 }
 
+/// Returns the [`replies`] for a batch. Many events are encoded on another thread, because this one may be Raft's.
+async fn prepare(front: &Front, id: i64, batch: store::WatchBatch, prev_kv: bool, fragment: bool) -> Vec<WatchReply> {
+    if batch.events.len() < store::limits::MANY_CHANGED_KEYS {
+        return replies(front, id, batch, prev_kv, fragment);
+    }
+    let front = front.clone();
+    let encode =
+        move || replies(&front, id, batch, prev_kv, fragment).into_iter().map(WatchReply::encoded_ahead).collect();
+    store::on_another_thread(encode).await
+}
+
 /// Converts a batch of events to one response, or to several for a client that accepts fragments.
 fn replies(front: &Front, id: i64, batch: store::WatchBatch, prev_kv: bool, fragment: bool) -> Vec<WatchReply> {
     let head = pb::WatchResponse { header: front.header(batch.revision), watch_id: id, ..Default::default() };
-    let respond =
-        |events, fragment| WatchReply { head: pb::WatchResponse { fragment, ..head.clone() }, events, prev_kv };
+    let respond = |events, fragment| WatchReply {
+        head: pb::WatchResponse { fragment, ..head.clone() },
+        events,
+        prev_kv,
+        encoding: None,
+    };
     if !fragment {
         return vec![respond(batch.events, false)];
     }

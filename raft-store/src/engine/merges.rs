@@ -112,6 +112,18 @@ mod tests {
         engine
     }
 
+    #[test]
+    fn write_can_give_up_while_too_many_tables_await_a_merge() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), 1 << 20).unwrap();
+        let mut writes = WriteSet::default();
+        writes.put(Family::Meta, "key", "value");
+        write_table(&engine);
+        engine.db.set_options_cf(engine.family(Family::Rev), &[("level0_stop_writes_trigger", "1")]).unwrap();
+        assert_eq!(engine.commit_applied(&writes, false, crate::engine::Stall::GiveUp), Ok(false));
+        assert_eq!(engine.get(Family::Meta, b"key"), Ok(None));
+    }
+
     /// self-repair.md: "The member merges no more files if a merge could meet the block".
     #[test]
     fn no_merge_runs_after_a_read_has_met_a_damaged_table() {

@@ -137,7 +137,7 @@ mod tests {
             let mut oracle = MemoryEngine::default();
             for batch in batches.into_iter().chain([vec![put("b", vec![1; LARGE])]]) {
                 let (view, seen) = (Snapshot::take(&engine), all_rows(&oracle));
-                engine.commit_with_references(&apply(&*engine, &batch)).unwrap();
+                engine.commit_applied(&apply(&*engine, &batch), true, crate::engine::Stall::Wait).unwrap();
                 engine.commit(&clean(&*engine)).unwrap();
                 oracle.commit(&mut apply(&oracle, &batch));
                 oracle.commit(&mut clean(&oracle));
@@ -157,7 +157,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let engine = Engine::open(dir.path(), 1 << 20).unwrap();
             let mut writes = apply(&engine, &[put("a", vec![1; LARGE])]);
-            engine.commit_with_references(&writes).unwrap();
+            engine.commit_applied(&writes, true, crate::engine::Stall::Wait).unwrap();
             writes.clear();
             let target = keys::revision_key(Revision { main: 2, sub: 0 }).to_vec();
             match other {
@@ -177,7 +177,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), 1 << 20).unwrap();
         let noise = (0..MIB / 8).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
-        engine.commit_with_references(&apply(&engine, &[put("a", noise)])).unwrap();
+        engine.commit_applied(&apply(&engine, &[put("a", noise)]), true, crate::engine::Stall::Wait).unwrap();
         engine.flush().unwrap();
         assert_eq!(engine.copy_bytes() / MIB, 2);
         engine.expand_references().unwrap();

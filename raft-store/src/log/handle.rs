@@ -13,6 +13,7 @@ use super::record::Record;
 use super::segment::Directory;
 use super::storage::LogReader;
 use crate::damage::Damage;
+use crate::limits;
 use crate::raft::{LogId, Payload, Vote};
 
 /// Identifies a Raft log entry uniquely. The log id alone is not enough, because a cluster that was rolled back reuses log ids.
@@ -41,6 +42,14 @@ impl LogHandle {
 
     pub fn last(&self) -> Option<LogId> {
         self.shared.state.lock().last
+    }
+
+    /// Returns whether the committed entries after the index `applied` are more than a member should have waiting.
+    pub fn is_far_ahead_of(&self, applied: u64) -> bool {
+        let state = self.shared.state.lock();
+        let committed = state.committed.map_or(0, |id| id.index);
+        committed.saturating_sub(applied) > limits::APPLY_BACKLOG_ENTRIES
+            || state.end_within(applied + 1, committed + 1, limits::APPLY_BACKLOG_BYTES) <= committed
     }
 
     /// Returns the durable commit index. The log never loses the entries up to this index, even after a crash or an election.

@@ -21,7 +21,7 @@ use crate::types::FenceKind;
 use crate::*;
 
 /// The part of the MVCC state that is kept in memory. It is small, and is rebuilt from the storage engine at start.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mvcc {
     pub horizon: RevisionBounds,
     /// The granted time to live of each lease in seconds, keyed by lease id.

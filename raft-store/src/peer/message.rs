@@ -61,6 +61,15 @@ pub fn decode_append(raw: Bytes) -> Result<Append, DecodeError> {
     Ok(Append { vote, prev_log_id, entries, leader_commit })
 }
 
+/// Returns whether an encoded append request has entries, without decoding them.
+pub fn has_entries(raw: Bytes) -> Result<bool, DecodeError> {
+    let mut reader = Reader::new(raw);
+    read_vote(&mut reader)?;
+    entry::read_optional_id(&mut reader)?;
+    entry::read_optional_id(&mut reader)?;
+    Ok(reader.count()? > 0)
+}
+
 pub fn encode_append_response(response: &Appended) -> Bytes {
     let mut out = Vec::new();
     match response {
@@ -137,6 +146,8 @@ mod tests {
             ],
         };
         let bytes = encode_append(&request);
+        assert_eq!(has_entries(bytes.clone()), Ok(true));
+        assert_eq!(has_entries(encode_append(&Append { entries: Vec::new(), ..request.clone() })), Ok(false));
         let back = decode_append(bytes.clone()).unwrap();
         assert_eq!((back.vote, back.prev_log_id, back.entries), (request.vote, request.prev_log_id, request.entries));
         for len in 0..bytes.len() {

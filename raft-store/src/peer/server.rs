@@ -31,6 +31,11 @@ pub trait Service: Send + Sync {
     /// Handles a call from member `from` (0: a non-member).
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply;
 
+    /// Returns whether a call must wait before it is handled. Nothing more is read from its connection meanwhile, which slows the caller.
+    fn holds_back(&self, _kind: Kind, _body: &Bytes) -> bool {
+        false
+    }
+
     /// Returns whether `response` only says that a call of this `kind` went well. A quiet caller does not get such a response.
     fn is_routine(&self, _kind: Kind, _response: &[u8]) -> bool {
         false
@@ -122,7 +127,7 @@ async fn serve_calls(
     let mut writing = std::pin::pin!(write_frames(write, frames, &metrics.sent));
     let mut calls = FuturesUnordered::new();
     let limit = if hello.is_stranger() { limits::PEER_HELLO_BYTES } else { limits::PEER_FRAME_BYTES };
-    let mut next = Box::pin(read_one(&mut read, limit));
+    let mut next = Box::pin(read_one(&mut read, limit, service));
     loop {
         tokio::select! {
             biased;
@@ -132,7 +137,7 @@ async fn serve_calls(
                 out.try_send(response).map_err(|_| io::ErrorKind::TimedOut)?;
             },
             (reader, frame) = &mut next, if calls.len() < limits::PEER_CALLS / 2 => {
-                next.set(read_one(reader, limit));
+                next.set(read_one(reader, limit, service));
                 match frame? {
                     None => return Ok(()),
                     Some(frame) => {
@@ -148,9 +153,16 @@ async fn serve_calls(
 type Reader = BufReader<ProgressReader<tokio::io::ReadHalf<Box<dyn PeerStream>>>>;
 
 /// Reads one frame. The future takes the reader and hands it back, so that a read is never cancelled in the middle of a frame.
-async fn read_one(reader: &mut Reader, limit: usize) -> (&mut Reader, io::Result<Option<Frame>>) {
+async fn read_one<'a>(
+    reader: &'a mut Reader,
+    limit: usize,
+    service: &dyn Service,
+) -> (&'a mut Reader, io::Result<Option<Frame>>) {
     let frame = Frame::read(reader, limit).await;
     reader.get_mut().frame_ended();
+    while matches!(&frame, Ok(Some(frame)) if service.holds_back(frame.kind, &frame.body)) {
+        tokio::time::sleep(limits::APPLY_TURN).await;
+    }
     (reader, frame)
 }
 

@@ -30,7 +30,9 @@ use crate::command::Origin;
 use crate::disk::Disk;
 use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::hash;
-use crate::peer::{Appended, Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response};
+use crate::peer::{
+    Appended, Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response, has_entries,
+};
 use crate::raise::raise;
 use crate::repair::Defect;
 use crate::store::leader_leases::{LeaderLeases, encode_time_to_live};
@@ -58,7 +60,7 @@ pub struct ClusterInfo {
     /// A member of version 0.6 adds the first user or role only if all others respond with at least [`AUTH_FORMAT`] here.
     #[serde(default)]
     pub format: u32,
-    /// The index of the log entry that gave these members. Version 0.6 does not send it.
+    /// The index of the log entry that gave these members. Only version 0.7 reads it, to tell whether its full disk must stop writes.
     #[serde(default)]
     pub membership_index: Option<u64>,
 }
@@ -136,6 +138,16 @@ impl Service for PeerService {
             Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => self.receive_snapshot(kind, body).await,
             _ => Err(Error::Storage(format!("{kind:?} is not a call"))),
         }
+    }
+
+    /// Holds back entries while many wait to be applied, because openraft reads all of those into memory. Heartbeats have another connection.
+    fn holds_back(&self, kind: Kind, body: &Bytes) -> bool {
+        let applied = || self.raft.data_metrics().borrow_watched().last_applied.map_or(0, |id| id.index);
+        kind == Kind::Append
+            && self.prober.integrity.log.is_far_ahead_of(applied())
+            && has_entries(body.clone()).unwrap_or(false)
+            // Such a member rejects them.
+            && !self.disk.is_stuck()
     }
 
     fn is_routine(&self, kind: Kind, response: &[u8]) -> bool {

@@ -1,11 +1,12 @@
 //! Implements openraft's state machine interface. Applying a group of log entries produces one write batch, one new view for readers, the
-//! watch events, and the responses.
+//! watch events, and the responses. Small groups are applied and written on Raft's thread, and long work is moved off it (`pacing`).
 //!
 //! If damage keeps an entry from being applied, the state machine stalls: it passes over that entry and all later ones, so that Raft goes
 //! on appending and voting. The state stays at the last complete batch, and the log keeps every entry after it (ADR 0095).
 
 use std::collections::BTreeSet;
 use std::io;
+use std::mem::take;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -15,14 +16,15 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::pacing::{Turns, is_brief};
 use super::snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotMeta, SnapshotState, StateSnapshot, meta_of};
 use super::term_changes::TermChanges;
 use super::types::{LogId, Membership, Payload, StoredMembership, TypeConfig};
 use crate::codec::{Reader, put_u64};
-use crate::command::{Batch, Outcome};
+use crate::command::{Command, Origin, Outcome};
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, FOR_STATE, WriteError};
-use crate::engine::{Engine, Snapshot};
+use crate::engine::{Engine, Snapshot, Stall};
 use crate::invariant::invariant;
 use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
@@ -39,6 +41,7 @@ use crate::store::auth::Tokens;
 use crate::store::lessor::Lessor;
 use crate::store::proposals::Proposals;
 use crate::store::quota::Quota;
+use crate::threads::on_another_thread;
 use crate::watch::Hub;
 use crate::{Error, limits};
 
@@ -82,10 +85,20 @@ pub struct Outputs {
     pub compacted: watch::Sender<i64>,
 }
 
+/// The results of the commands of one entry.
+type Results = Vec<Result<Outcome, Error>>;
+
+/// What the entries of one group have produced so far.
+struct Group {
+    writes: WriteSet,
+    effects: Effects,
+    responses: Vec<(Origin, Results)>,
+    turns: Turns,
+}
+
 pub struct StateMachine {
     engine: Arc<Engine>,
     mvcc: Mvcc,
-    writes: WriteSet,
     applied: Option<LogId>,
     term_changes: TermChanges,
     /// The value of [`usage::ADDED`], unless damage has kept the state from being counted.
@@ -121,7 +134,6 @@ impl StateMachine {
             added_bytes: usage::ADDED.load(&*engine)?,
             engine,
             mvcc,
-            writes: WriteSet::default(),
             applied,
             membership,
             kept: Arc::new(Mutex::new(SnapshotState { durable, sending: None, has_started: false })),
@@ -141,38 +153,73 @@ impl StateMachine {
         self.applied
     }
 
-    fn apply_entry(
-        &mut self,
-        log_id: LogId,
-        payload: Payload,
-        effects: &mut Effects,
-        responses: &mut Vec<(Batch, Vec<Result<Outcome, Error>>)>,
-    ) -> Result<(), EngineError> {
+    async fn apply_entry(&mut self, log_id: LogId, payload: Payload, group: &mut Group) -> Result<(), EngineError> {
         let is_next = self.applied.is_none_or(|applied| applied.index + 1 == log_id.index);
         invariant(is_next, "entries are applied in order, and each once");
         match payload {
             Payload::Blank => {}
             Payload::Membership(membership) => {
-                self.note_removed(&membership);
+                self.note_removed(&membership, &mut group.writes);
                 self.membership = StoredMembership::new(Some(log_id), membership);
-                save_membership(&mut self.writes, &self.membership);
+                save_membership(&mut group.writes, &self.membership);
             }
             Payload::Normal(proposal) => {
-                let mut batch = proposal.into_batch();
-                let mut results = Vec::with_capacity(batch.commands.len());
-                let base = WithRows::new(&*self.engine, &self.outputs.rows);
+                let batch = proposal.into_batch();
+                let term = log_id.leader_id.term;
                 let response =
                     if self.outputs.proposals.awaits(batch.origin) { Respond::Wanted } else { Respond::Unwanted };
-                for command in std::mem::take(&mut batch.commands) {
-                    let term = log_id.leader_id.term;
-                    results.push(self.mvcc.apply(&base, &mut self.writes, effects, term, command, response)?);
-                }
-                responses.push((batch, results));
+                let results = if batch.commands.iter().all(is_brief) {
+                    self.apply_here(batch.commands, term, response, group).await?
+                } else {
+                    self.apply_elsewhere(batch.commands, term, response, group).await?
+                };
+                group.responses.push((batch.origin, results));
             }
         }
-        self.term_changes.note(self.applied, log_id, &mut self.writes);
+        self.term_changes.note(self.applied, log_id, &mut group.writes);
         self.applied = Some(log_id);
         Ok(())
+    }
+
+    /// Applies brief commands on Raft's thread, which spares them a switch of threads.
+    async fn apply_here(
+        &mut self,
+        commands: Vec<Command>,
+        term: u64,
+        response: Respond,
+        group: &mut Group,
+    ) -> Result<Results, EngineError> {
+        let mut results = Vec::with_capacity(commands.len());
+        for command in commands {
+            group.turns.yield_if_due().await;
+            let base = WithRows::new(&*self.engine, &self.outputs.rows);
+            results.push(self.mvcc.apply(&base, &mut group.writes, &mut group.effects, term, command, response)?);
+        }
+        Ok(results)
+    }
+
+    /// Applies commands that may take long on another thread, to which the state and the group's changes are lent meanwhile.
+    async fn apply_elsewhere(
+        &mut self,
+        commands: Vec<Command>,
+        term: u64,
+        response: Respond,
+        group: &mut Group,
+    ) -> Result<Results, EngineError> {
+        let engine = self.engine.clone();
+        let rows = self.outputs.rows.clone();
+        let mut mvcc = take(&mut self.mvcc);
+        let mut writes = take(&mut group.writes);
+        let mut effects = take(&mut group.effects);
+        let work = move || {
+            let base = WithRows::new(&*engine, &rows);
+            let apply = |command| mvcc.apply(&base, &mut writes, &mut effects, term, command, response);
+            let results = commands.into_iter().map(apply).collect();
+            (results, mvcc, writes, effects)
+        };
+        let results;
+        (results, self.mvcc, group.writes, group.effects) = group.turns.run_elsewhere(work).await;
+        results
     }
 
     fn is_stalled(&self) -> bool {
@@ -188,7 +235,6 @@ impl StateMachine {
             return Err(error);
         }
         tracing::error!(%error, "damage keeps this member from applying the log: it serves nothing, but votes until it can be repaired");
-        self.writes.clear();
         let applied = *self.outputs.index.borrow();
         self.outputs.stalled_at.send_replace(Some(applied));
         self.outputs.proposals.outcome_unknown();
@@ -196,7 +242,7 @@ impl StateMachine {
     }
 
     /// Records as removed the ids of the members that are in the current membership but not in `new`. A removed member may never come back.
-    fn note_removed(&mut self, new: &Membership) {
+    fn note_removed(&mut self, new: &Membership, writes: &mut WriteSet) {
         let old = self.membership.membership().nodes().map(|(id, _)| *id);
         let gone: BTreeSet<u64> = old.filter(|id| new.get_node(id).is_none()).collect();
         if gone.is_empty() {
@@ -205,49 +251,53 @@ impl StateMachine {
         let mut removed = self.outputs.removed.borrow().clone();
         removed.extend(gone);
         let raw = serde_json::to_vec(&removed).expect("a set of numbers is JSON");
-        self.writes.put(Family::Meta, REMOVED, raw);
+        writes.put(Family::Meta, REMOVED, raw);
         self.outputs.removed.send_replace(removed);
     }
 
-    /// Writes the changes of the log entries up to `applied` to the storage engine. If a flush has found the disk full, the engine rejects
-    /// each write batch as a whole, and the write is retried until there is space.
-    async fn commit(&mut self, applied: LogId) -> Result<(), EngineError> {
-        self.mvcc.save(&mut self.writes);
-        save_log_id(&mut self.writes, applied);
+    /// Writes the changes of the log entries up to `applied` to the storage engine, and returns them. If a flush has found the disk full, the
+    /// engine rejects each write batch as a whole, and the write is retried until there is space.
+    async fn commit(&mut self, applied: LogId, group: &mut Group) -> Result<Arc<WriteSet>, EngineError> {
+        self.mvcc.save(&mut group.writes);
+        save_log_id(&mut group.writes, applied);
         if let Some(bytes) = &mut self.added_bytes {
-            *bytes += usage::added_by(&self.writes);
-            usage::ADDED.save(*bytes, &mut self.writes);
+            *bytes += usage::added_by(&group.writes);
+            usage::ADDED.save(*bytes, &mut group.writes);
         }
         let started = std::time::Instant::now();
-        let (engine, writes) = (&self.engine, &self.writes);
-        let (data_dir, auth) = (&self.data_dir, &self.mvcc.auth);
-        let commit = || {
-            std::future::ready(
-                crate::threads::simulated_write()
-                    .map_err(EngineError::from)
-                    .and_then(|()| data_dir.prepare_for(auth))
-                    .and_then(|()| {
-                        if data_dir.is_compact() {
-                            engine.commit_with_references(writes)
-                        } else {
-                            engine.commit(writes)
-                        }
-                    }),
-            )
-        };
-        self.outputs.disk.retry(FOR_STATE, commit).await?;
-        let took = started.elapsed().as_secs_f64();
-        self.metrics.commit_seconds.observe(took);
-        Ok(())
+        let writes = Arc::new(take(&mut group.writes));
+        let is_long = group.turns.is_long();
+        self.outputs.disk.retry(FOR_STATE, || self.write(&writes, is_long)).await?;
+        self.metrics.commit_seconds.observe(started.elapsed().as_secs_f64());
+        Ok(writes)
+    }
+
+    /// Writes one batch: on another thread if it `is_long`, or if RocksDB makes writes wait for its flushes.
+    async fn write(&self, writes: &Arc<WriteSet>, is_long: bool) -> Result<(), EngineError> {
+        crate::threads::simulated_write()?;
+        self.data_dir.prepare_for(&self.mvcc.auth)?;
+        let uses_references = self.data_dir.is_compact();
+        if !is_long && self.engine.commit_applied(writes, uses_references, Stall::GiveUp)? {
+            return Ok(());
+        }
+        let engine = self.engine.clone();
+        let writes = writes.clone();
+        on_another_thread(move || engine.commit_applied(&writes, uses_references, Stall::Wait)).await.map(drop)
     }
 
     /// Makes applied entries visible. It first updates the read view, then sends the watch events, and then sends the responses to the
     /// clients.
-    fn publish(&mut self, applied: LogId, effects: Effects, responses: Vec<(Batch, Vec<Result<Outcome, Error>>)>) {
+    fn publish(&mut self, applied: LogId, writes: Arc<WriteSet>, group: Group) {
+        let Group { effects, responses, .. } = group;
         let outcomes = responses.iter().flat_map(|(_, results)| results);
         self.metrics.note_outcomes(outcomes);
-        self.show(|rows, writes| rows.note(writes));
-        self.writes.clear();
+        if writes.family(Family::Current).len() < limits::MANY_CHANGED_KEYS {
+            self.show(|rows| rows.note(&writes));
+        } else {
+            let outdated = self.show(take);
+            // Even freeing them takes long.
+            crate::threads::spawn_blocking(move || drop((outdated, writes)));
+        }
         let horizon = self.mvcc.horizon;
         // A watcher that sees a lease's keys go must find the lease gone, too.
         self.outputs.lessor.take_in(effects.leases);
@@ -258,8 +308,8 @@ impl StateMachine {
         if effects.compacted {
             self.outputs.compacted.send_replace(horizon.compacted);
         }
-        for (batch, results) in responses {
-            self.outputs.proposals.complete(batch.origin, results);
+        for (origin, results) in responses {
+            self.outputs.proposals.complete(origin, results);
         }
         let term = applied.leader_id.term;
         self.outputs.proposals.passed(term);
@@ -328,22 +378,26 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let started = std::time::Instant::now();
-        let mut effects = Effects::default();
-        let mut responses = Vec::new();
+        let mut group = Group {
+            writes: WriteSet::default(),
+            effects: Effects::default(),
+            responses: Vec::new(),
+            turns: Turns::begin(),
+        };
         let mut responders = Vec::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             responders.extend(responder);
             if !self.is_stalled() {
-                let applied = self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut responses);
+                let applied = self.apply_entry(entry.log_id, entry.payload, &mut group).await;
                 applied.or_else(|error| self.stall(error)).map_err(io::Error::other)?;
             }
         }
         if let Some(applied) = self.applied
             && !self.is_stalled()
         {
-            match self.commit(applied).await {
-                Ok(()) => self.publish(applied, effects, responses),
+            match self.commit(applied, &mut group).await {
+                Ok(writes) => self.publish(applied, writes, group),
                 // The member stops while it waits for space.
                 Err(error) if error.is_disk_full() => return Err(io::Error::other(error)),
                 // Some of it may have been written: only the log says what the state should be.
@@ -449,7 +503,7 @@ impl StateMachine {
 
     /// Publishes a new view of the state to readers. The callback `change` updates the row cache under the same lock, so that the cache
     /// matches the view.
-    fn show(&mut self, change: impl FnOnce(&mut Rows, &WriteSet)) {
+    fn show<T>(&mut self, change: impl FnOnce(&mut Rows) -> T) -> T {
         self.runs = true;
         let applied = Arc::new(Applied {
             horizon: self.mvcc.horizon,
@@ -459,12 +513,13 @@ impl StateMachine {
             snapshot: Snapshot::take(&self.engine),
         });
         let mut rows = self.outputs.rows.lock();
-        change(&mut rows, &self.writes);
+        let result = change(&mut rows);
         self.outputs.view.store(applied);
+        result
     }
 
     fn publish_new_state(&mut self) {
-        self.show(|rows, _| *rows = Rows::default());
+        self.show(|rows| *rows = Rows::default());
         let horizon = self.mvcc.horizon;
         self.outputs.lessor.reset(&self.mvcc.leases);
         self.outputs.hub.jump(horizon);

@@ -10,6 +10,7 @@ use super::read_index::{Pace, ReadIndex};
 use crate::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
 use crate::mvcc::apply::attached_keys;
 use crate::raft::Applied;
+use crate::threads::on_another_thread;
 use crate::{Error, LeaseKeepAliveResponse, LeaseTimeToLiveResponse};
 
 pub struct LeaderLeases {
@@ -30,14 +31,15 @@ impl LeaderLeases {
     /// a `ttl` of -1.
     pub async fn time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Error> {
         self.reads.wait_as_leader().await?;
-        let view = self.view.load();
+        let view = self.view.load_full();
         let mut response =
             LeaseTimeToLiveResponse { revision: view.horizon.revision, id, ttl: -1, ..Default::default() };
         if let Some(remaining) = self.lessor.remaining(id) {
             response.ttl = remaining.ttl;
             response.granted_ttl = remaining.granted_ttl;
             if keys {
-                let attached = attached_keys(&view.snapshot, id);
+                // A call from another member runs on Raft's thread.
+                let attached = on_another_thread(move || attached_keys(&view.snapshot, id)).await;
                 response.keys = attached.map_err(|error| Error::Storage(error.to_string()))?;
             }
         }

@@ -5,6 +5,7 @@
 //! history.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -17,6 +18,7 @@ use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
 use crate::planted::{Bug, planted};
 use crate::raise::raise;
+use crate::threads::on_another_thread;
 use crate::{Event, WatchRequest, limits};
 
 pub struct Hub {
@@ -24,6 +26,8 @@ pub struct Hub {
     /// The newest applied revision whose events have been added to the ring buffer of recent watch events.
     applied: watch::Sender<i64>,
     published: Notify,
+    /// Whether so many events have been published at once that their dispatch would hold up Raft's thread.
+    has_many_events: AtomicBool,
     watchers: Mutex<Watchers>,
     /// The revision up to which all events have been put into the queues of the matching watchers.
     dispatched: watch::Sender<i64>,
@@ -44,6 +48,7 @@ impl Hub {
             ring: Mutex::new(Ring::new(revision, ring_bytes, limits::WATCH_RING_REVISIONS)),
             applied: watch::Sender::new(revision),
             published: Notify::new(),
+            has_many_events: AtomicBool::new(false),
             watchers: Mutex::new(Watchers { index: Index::default(), dispatched: revision, closed: false }),
             dispatched: watch::Sender::new(revision),
             metrics,
@@ -60,6 +65,9 @@ impl Hub {
             return;
         }
         self.metrics.revision.set(horizon.revision);
+        if events.len() >= limits::MANY_CHANGED_KEYS {
+            self.has_many_events.store(true, Ordering::Relaxed);
+        }
         self.ring.lock().push(events);
         self.applied.send_replace(horizon.revision);
         if !self.pass_unwatched(horizon.revision) {
@@ -92,10 +100,10 @@ impl Hub {
     }
 
     /// Dispatches events to the watchers until the hub is closed.
-    pub async fn dispatch(&self) {
+    pub async fn dispatch(self: &Arc<Self>) {
         loop {
             self.published.notified().await;
-            while let Some(told) = self.dispatch_once() {
+            while let Some(told) = self.dispatch_next().await {
                 if told < limits::WATCH_CROWD {
                     tokio::task::yield_now().await;
                 } else {
@@ -106,6 +114,15 @@ impl Hub {
                 return;
             }
         }
+    }
+
+    /// Calls [`Self::dispatch_once`], on another thread if there are many events.
+    async fn dispatch_next(self: &Arc<Self>) -> Option<usize> {
+        if !self.has_many_events.swap(false, Ordering::Relaxed) {
+            return self.dispatch_once();
+        }
+        let hub = self.clone();
+        on_another_thread(move || hub.dispatch_once()).await
     }
 
     /// Dispatches the published events. Returns the number of watchers that received some, or `None` if there was nothing to dispatch.

@@ -1,5 +1,6 @@
 //! The faults that a test can inject, and the mechanisms that inject them. The `chaos` program uses the same mechanisms.
 
+mod cpu;
 mod delay;
 mod disk;
 mod loss;
@@ -9,6 +10,7 @@ mod preload;
 
 use std::time::Duration;
 
+pub use cpu::cap_cpu;
 pub use delay::{Delays, can_delay};
 pub use disk::{Disk, Resource};
 pub use loss::PacketLoss;

@@ -46,7 +46,8 @@ pub use command::{Output, contains, output, output_async, run};
 pub use detached::{Detached, Setup};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5};
 pub use faults::{
-    CLOCK_OFFSET, Delays, Disk, Fault, MemoryCap, PacketLoss, Preload, Resource, SLOW_FSYNC, can_delay, hang_empty_dirs,
+    CLOCK_OFFSET, Delays, Disk, Fault, MemoryCap, PacketLoss, Preload, Resource, SLOW_FSYNC, can_delay, cap_cpu,
+    hang_empty_dirs,
 };
 pub use files::{
     beside, binary, built, cache, containerd_1_7, example_images, from_conda, provide_images, python, python_clients,

@@ -7,5 +7,6 @@ mod kube_prometheus;
 mod limits;
 mod rollout;
 mod slow_disk;
+mod small_masters;
 mod store_limits;
 mod ui;
