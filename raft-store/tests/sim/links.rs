@@ -47,7 +47,7 @@ pub fn followers_apart(world: &mut World) {
     world.calm();
 }
 
-/// self-repair.md: "Followers also send each other 10 KiB every 30 s".
+/// self-repair.md: "Followers also send 10 KiB to every member every 30 s".
 pub fn followers_lose_large_packets(world: &mut World) {
     let [leader, one, other] = roles(world);
     world.pass(8_000);
