@@ -83,7 +83,7 @@ impl History {
                     check.fail_with_fix(format_args!("changes are not recorded: {why}"), OVERSIZED_FIX)
                 }
                 Some(why) if self.master.is_out_of_space() && bytes >= WORTH_A_PURGE_BYTES => {
-                    check.fail_with_fix(format_args!("changes are not recorded: {why}"), &purge_fix(bytes))
+                    check.fail_with_fix(format_args!("changes are not recorded: {why}"), purge_fix(bytes))
                 }
                 Some(why) => check.fail(format_args!("changes are not recorded: {why}")),
                 None => check.pass(),

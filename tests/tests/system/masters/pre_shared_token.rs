@@ -45,7 +45,7 @@ fn is_rejected(mut machine: Machine, reason: &str) -> Result<()> {
 
 fn restore(snapshot: &Path, into: &Path, token: &str) -> Result<Output> {
     let mut command = Command::new(binary()?);
-    command.args(["cluster", "restore", "--replace"]).arg(snapshot).arg("--data-dir").arg(into);
+    command.args(["cluster", "restore", "--test-copy"]).arg(snapshot).arg("--data-dir").arg(into);
     run(command.env("XEBEC_TOKEN", token), "")
 }
 
