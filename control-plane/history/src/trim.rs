@@ -155,8 +155,8 @@ impl History {
 /// Returns the advice for a store that is out of space, and whose journal holds `bytes`.
 fn purge_fix(bytes: u64) -> String {
     format!(
-        "make space as the check `store-space` says. If nothing else can go, `xebec history -A --purge` frees up to {} MiB within ten \
-        minutes, but nothing that happened before can then be undone",
+        "make space as the check `store-space` says. Once 32 MiB of the disk are free, and not before, `xebec history -A --purge` frees up \
+        to {} MiB more within ten minutes, but nothing that happened before can then be undone",
         bytes >> 20
     )
 }

@@ -1,4 +1,4 @@
-//! Decides whether a master or a witness may join the cluster. It changes nothing, so both a real join and a dry run use it.
+//! Decides whether a master or a witness may join the cluster, for a real join and for a dry run.
 
 use std::path::Path;
 
@@ -8,7 +8,10 @@ use raft_store::{Member, Store};
 use crate::endpoint::{refused, status};
 use crate::join::JoinRequest;
 use crate::member::{peer_url, runs};
-use crate::{kubernetes_version, node_name, settings, witness};
+use crate::{json_key, kubernetes_version, node_name, settings, witness};
+
+/// The prefix of the keys that hold, for each name, the peer URL of the last machine that has joined under it.
+const NAMES: &str = "/xebec/joined-names/";
 
 /// How a joining machine becomes a member of the store.
 pub(crate) enum Admission {
@@ -106,6 +109,34 @@ pub(crate) async fn admit(
             member.id
         ))),
         Some(member) => Ok(Admission::Replacing(member.id)),
+    }
+}
+
+/// Gives `name` to the new member at `url`, and returns all members. A member has no name in the store until it has started, so of two that
+/// join under one name at once, only this tells the second. That one is removed again.
+pub(crate) async fn claim_name(store: &Store, name: &str, url: &str) -> Result<Vec<Member>, Status> {
+    let key = bytes::Bytes::from(format!("{NAMES}{name}"));
+    loop {
+        let claim = json_key::get::<String>(store, key.clone())
+            .await
+            .map_err(|error| Status::service_unavailable(error.to_string()))?;
+        let (revision, holder) = claim.unwrap_or_default();
+        let members = store.members(true).await.map_err(status)?;
+        let is_at = |member: &Member, url: &str| member.peer_urls.iter().any(|its| its == url);
+        let has_name = |member: &&Member| member.name == name || (member.name.is_empty() && is_at(member, &holder));
+        if let Some(other) = members.iter().filter(has_name).find(|member| !is_at(member, url)) {
+            if let Some(own) = members.iter().find(|member| is_at(member, url)) {
+                store.member_remove(own.id).await.map_err(status)?;
+            }
+            return Err(refused(format!(
+                "the machine at {} has joined as {name:?}: give this one another name, or first run `xebec member remove {:x}`",
+                other.peer_urls.join(", "),
+                other.id
+            )));
+        }
+        if holder == url || json_key::put(store, key.clone(), revision, &url).await.map_err(status)? {
+            return Ok(members);
+        }
     }
 }
 

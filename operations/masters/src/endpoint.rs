@@ -229,26 +229,17 @@ impl Masters {
     /// Adds a member to the store, or reuses the member that an interrupted join added earlier. Returns all members.
     async fn add(&self, name: &str, url: &str, is_witness: bool) -> Result<Vec<Member>, Status> {
         let members = self.members().await?;
-        // A member has no name until it has started, so only one may be joining at a time.
-        let is_joining = |other: &Member| other.name.is_empty() && !other.is_learner;
-        match admission::admit(&self.store, &members, name, url, is_witness).await? {
-            Admission::Resumed => return Ok(members),
-            _ if members.iter().any(is_joining) => return Err(status(Error::NotEnoughStarted)),
-            Admission::New => {}
-            Admission::Replacing(id) => drop(self.store.member_remove(id).await.map_err(status)?),
+        let admitted = admission::admit(&self.store, &members, name, url, is_witness).await?;
+        if let Admission::Replacing(id) = admitted {
+            self.store.member_remove(id).await.map_err(status)?;
         }
         let urls = vec![url.to_owned()];
-        let added = if is_witness {
-            self.store.member_add_witness(urls).await
-        } else {
-            self.store.member_add(urls, false).await
-        };
-        let (added, members) = added.map_err(add_status)?;
-        if members.iter().any(|other| other.id != added.id && (is_joining(other) || other.name == name)) {
-            self.store.member_remove(added.id).await.map_err(status)?;
-            return Err(status(Error::NotEnoughStarted));
+        match admitted {
+            Admission::Resumed => {}
+            _ if is_witness => drop(self.store.member_add_witness(urls).await.map_err(add_status)?),
+            _ => drop(self.store.member_add(urls, false).await.map_err(add_status)?),
         }
-        Ok(members)
+        admission::claim_name(&self.store, name, url).await
     }
 }
 

@@ -28,6 +28,16 @@ impl<R> ProgressReader<R> {
     pub fn frame_ended(&mut self) {
         self.since = None;
     }
+
+    /// Tells the caller now and then that its frame is not lost, so that it keeps the connection.
+    pub fn note_progress(&mut self) {
+        let now = Instant::now();
+        if now - *self.since.get_or_insert(now) >= limits::PEER_PROGRESS_INTERVAL {
+            self.since = Some(now);
+            // Every version reads this as the response to a ping. If the queue is full, the caller hears enough.
+            let _ = self.out.try_send(Frame { kind: Kind::Reply, number: 0, body: Bytes::new() });
+        }
+    }
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for ProgressReader<R> {
@@ -37,12 +47,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for ProgressReader<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.read).poll_read(context, buffer))?;
-        let now = Instant::now();
-        if now - *self.since.get_or_insert(now) >= limits::PEER_PROGRESS_INTERVAL {
-            self.since = Some(now);
-            // Every version reads this as the response to a ping. If the queue is full, the caller hears enough.
-            let _ = self.out.try_send(Frame { kind: Kind::Reply, number: 0, body: Bytes::new() });
-        }
+        self.note_progress();
         Poll::Ready(Ok(()))
     }
 }

@@ -159,10 +159,11 @@ async fn read_one<'a>(
     service: &dyn Service,
 ) -> (&'a mut Reader, io::Result<Option<Frame>>) {
     let frame = Frame::read(reader, limit).await;
-    reader.get_mut().frame_ended();
     while matches!(&frame, Ok(Some(frame)) if service.holds_back(frame.kind, &frame.body)) {
         tokio::time::sleep(limits::APPLY_TURN).await;
+        reader.get_mut().note_progress();
     }
+    reader.get_mut().frame_ended();
     (reader, frame)
 }
 

@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::disk::{Disk, DiskNotice};
 use crate::peer::{Kind, Peers};
 use crate::raft::{Applied, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor};
-use crate::{Leadership, limits};
+use crate::{Leadership, MemberHealth, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -94,7 +94,7 @@ impl DiskMonitor {
         if !decides || low.is_empty() {
             return Some(false);
         }
-        let responding = self.prober.health().members.into_iter().filter(|member| member.responds);
+        let responding = self.prober.health().members.into_iter().filter(|member| member.responds && can_write(member));
         Some(lacks_space(&voters, &responding.map(|member| member.id).collect(), &low))
     }
 
@@ -128,9 +128,7 @@ impl DiskMonitor {
         unfit.extend(alarms.iter().map(|alarm| alarm.member_id));
         unfit.extend(tried.iter());
         let members = self.prober.health().members.into_iter();
-        unfit.extend(
-            members.filter(|member| member.disk_hung.is_some() || member.is_repairing()).map(|member| member.id),
-        );
+        unfit.extend(members.filter(|member| !can_write(member)).map(|member| member.id));
         let Some(other) = successor(&membership, facts, &unfit) else {
             // Whoever did not take it may do so later.
             return tried.clear();
@@ -154,6 +152,10 @@ impl DiskMonitor {
 fn lacks_space(voters: &BTreeSet<u64>, responding: &BTreeSet<u64>, low: &BTreeSet<u64>) -> bool {
     let with_space = voters.intersection(responding).filter(|id| !low.contains(id));
     !voters.is_disjoint(low) && 2 * with_space.count() <= voters.len()
+}
+
+fn can_write(member: &MemberHealth) -> bool {
+    member.disk_hung.is_none() && !member.is_repairing()
 }
 
 /// Returns the voters that neither keep up nor have the leader's `applied` entries. They cannot win an election, and each change of the

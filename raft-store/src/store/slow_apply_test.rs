@@ -101,8 +101,10 @@ async fn follower_takes_no_more_entries_while_many_wait_to_be_applied() {
         leader.put(request).await.unwrap();
     }
     let link = leader.inner.node.peers.link(slow.inner.node.peers.me.member);
-    let late = Instant::now() + limits::ELECTION_TIMEOUT;
+    let connection = link.connection(peer::Lane::Entries).await.unwrap();
+    let late = Instant::now() + 3 * limits::ELECTION_TIMEOUT;
     until("the follower answers heartbeats", || link.last_response() > Some(late)).await;
+    assert!(connection.is_open(), "the leader has given up the connection, which the follower keeps open");
     assert!(last_index(slow) + ENTRIES / 2 < last_index(leader), "it has {}", last_index(slow));
     drop(held);
     until("the follower catches up", || slow.revision() == leader.revision()).await;

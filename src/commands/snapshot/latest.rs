@@ -127,12 +127,12 @@ fn check_one_cluster(folder: &str, snapshots: &[Snapshot], periods: &[Backup]) -
     for backup in periods {
         clusters.entry(&backup.cluster).or_default()[1] = Some(backup);
     }
+    let count = if clusters.contains_key(UNKNOWN) { "unknown".to_owned() } else { clusters.len().to_string() };
     let lines = clusters.values().flatten().flatten().map(|backup| line(backup));
     ensure!(
-        clusters.len() <= 1,
-        "{folder} holds backups of {} clusters, each known by the UID of its namespace kube-system. Name the backup that you mean, and \
+        clusters.len() <= 1 && !clusters.contains_key(UNKNOWN),
+        "{folder} holds backups of {count} clusters, each known by the UID of its namespace kube-system. Name the backup that you mean, and \
          give each cluster a folder of its own. The newest of each are:{}",
-        clusters.len(),
         String::from_iter(lines)
     );
     Ok(())
@@ -160,4 +160,19 @@ fn check_not_replaced(newest: &Snapshot, snapshots: &[Snapshot]) -> Result<()> {
 
 fn line(Backup { cluster, time, name }: &Backup) -> String {
     format!("\n  cluster {cluster} at {time:.0}: {name}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_that_cannot_be_read_are_never_taken_for_one_cluster() {
+        let unreadable = |name: &str| Snapshot {
+            backup: Backup { cluster: UNKNOWN.to_owned(), time: Timestamp::UNIX_EPOCH, name: name.to_owned() },
+            position: None,
+        };
+        let error = check_one_cluster("folder", &[unreadable("old"), unreadable("new")], &[]).unwrap_err();
+        assert!(error.to_string().ends_with(": new"), "{error}");
+    }
 }

@@ -269,8 +269,11 @@ impl Undo<'_> {
         }
         let (now, overwrite) = (content(current), self.caller.query.overwrite);
         let conflict = |note| Decision::new(Effect::Conflict, note);
+        // What a controller has replaced is no omission, unless the user has named it.
+        let is_named = target.is_root && !self.caller.query.all;
+        let skip = |note| Decision { held_back: is_named, ..Decision::new(Effect::Skip, note) };
         match entry.change.group_resource() {
-            PODS => Decision::new(Effect::Skip, "a pod of this name exists"),
+            PODS => skip("a pod of this name exists"),
             CLAIMS if self.caller.query.all => {
                 conflict("a newer claim has this name; scale its workload to 0, delete it, and run this command again")
             }
@@ -286,7 +289,7 @@ impl Undo<'_> {
                     .zip(kinds::token_account(current))
                     .is_some_and(|(old, new)| old != new) =>
             {
-                Decision::new(Effect::Skip, "a newer ServiceAccount has a token of this name")
+                skip("a newer ServiceAccount has a token of this name")
             }
             NAMESPACES if !overwrite => {
                 conflict("a newer namespace has this name; --overwrite restores the objects into it")

@@ -203,6 +203,11 @@ fn undo_that_does_less_than_it_was_asked_fails_unless_it_is_partial() -> Result<
     fails(kubectl, &period, "nothing was changed")?;
     xebec(kubectl, &format!("{period} --partial"))?;
 
+    tests::eventually("a pod is admitted", std::time::Duration::from_secs(60), || kubectl.run("run web --image=old"))?;
+    kubectl.run("delete pod web")?;
+    kubectl.run("run web --image=new")?;
+    fails(kubectl, "undo -n default pod/web --yes", "leaves out objects")?;
+
     kubectl.run_with("create -f -", r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "gone"}}"#)?;
     kubectl.run("delete node gone")?;
     fails(kubectl, "undo node/gone --yes", "leaves out objects")

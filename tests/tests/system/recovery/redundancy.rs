@@ -114,9 +114,12 @@ fn of_two_masters_that_join_under_one_name_at_once_only_one_becomes_a_member() -
     for twin in &twins {
         eventually("the join has a response", WAIT_TIMEOUT, || {
             let log = std::fs::read_to_string(twin.log())?;
-            contains(&log, "joining as an additional master").or_else(|_| contains(&log, "still joining"))
+            contains(&log, "joining as an additional master").or_else(|_| contains(&log, "another name"))
         })?;
     }
+    // A join that is stuck holds up no other.
+    let mut sixth = master(network.host(16)?, "master-6", &join_flags(&first, "server")?)?;
+    write(&sixth.kubectl()?, "beside-a-stuck-join")?;
     for twin in &twins {
         twin.host.ip("rule delete ipproto tcp dport 2380 blackhole")?;
         twin.host.ip("rule delete ipproto tcp sport 2380 blackhole")?;
@@ -125,9 +128,11 @@ fn of_two_masters_that_join_under_one_name_at_once_only_one_becomes_a_member() -
         let logs = std::fs::read_to_string(twins[0].log())? + &std::fs::read_to_string(twins[1].log())?;
         contains(&logs, "give this one another name")
     })?;
-    let members = xebec(&first.kubeconfig(), &["member", "list"])?;
-    ensure!(members.matches("twin").count() == 1 && !members.contains("unstarted"), "{members}");
-    Ok(())
+    eventually("the other has started", WAIT_TIMEOUT, || {
+        let members = xebec(&first.kubeconfig(), &["member", "list"])?;
+        ensure!(members.matches("twin").count() == 1 && !members.contains("unstarted"), "{members}");
+        Ok(())
+    })
 }
 
 fn join_flags(master: &Machine, role: &str) -> Result<Vec<String>> {
