@@ -67,6 +67,7 @@ impl AgentArgs {
         Search {
             is_ipv6: is_ipv6.unwrap_or_else(|| machine::has_only_ipv6(&self.server)),
             interface: self.agent.network_interface.clone(),
+            folder: Some(self.data_dir.join("agent")),
         }
     }
 }
@@ -106,6 +107,7 @@ impl ServerArgs {
         Search {
             is_ipv6: settings.is_ok_and(|settings| settings.prefers_ipv6()),
             interface: self.agent.network_interface.clone(),
+            folder: Some(self.data_dir.join("server")),
         }
     }
 

@@ -51,6 +51,10 @@ impl WitnessArgs {
 
     /// Returns where to look for the witness's advertise address: in the master's IP family.
     pub fn address_search(&self) -> Search {
-        Search { is_ipv6: self.join.as_deref().is_some_and(machine::has_only_ipv6), interface: None }
+        Search {
+            is_ipv6: self.join.as_deref().is_some_and(machine::has_only_ipv6),
+            interface: None,
+            folder: Some(self.data_dir.join("witness")),
+        }
     }
 }

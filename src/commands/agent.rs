@@ -45,7 +45,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     notify_ready();
     let new_address: Option<IpAddr> = tokio::select! {
         () = signals.received() => None,
-        new = machine::address_changed(address, args.agent.network_interface.clone(), &health), if args.node_ip.is_none() => Some(new),
+        new = machine::address_changed(address, args.address_search(), &health), if args.node_ip.is_none() => Some(new),
         ended = &mut agent => {
             ended.context("the node agent failed")??;
             bail!("the node agent exited unexpectedly")
@@ -90,7 +90,7 @@ async fn enroll(
     let used = data_dir::open(&args.data_dir, "agent")?;
     let node_ip = match &args.node_ip {
         Some(addresses) => addresses.primary(),
-        None => machine::wait_for_address(&args.address_search(), &args.data_dir.join("agent"), health).await,
+        None => machine::wait_for_address(&args.address_search(), health).await,
     };
     // A leftover token must not make a new Node of a machine whose host name has changed by accident.
     let joined_as = node::enrolled_name(&args.data_dir.join("agent"));

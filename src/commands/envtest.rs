@@ -93,7 +93,7 @@ fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> 
     args.inflight.check()?;
     let address = SocketAddr::new(args.bind_address, args.secure_port);
     let listener = TcpListener::bind(address).with_context(|| format!("--secure-port: cannot listen on {address}"))?;
-    let search = machine::Search { is_ipv6: settings.prefers_ipv6(), interface: None };
+    let search = machine::Search { is_ipv6: settings.prefers_ipv6(), interface: None, folder: None };
     let cert_dir = args.cert_dir.as_deref().unwrap_or(Path::new(""));
     Ok(Options {
         listeners: vec![listener],

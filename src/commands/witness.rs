@@ -85,7 +85,7 @@ fn remove_token(args: &WitnessArgs) {
 async fn await_address(args: &WitnessArgs, given: Option<IpAddr>, health: &Health) -> IpAddr {
     let address = match given {
         Some(address) => address,
-        None => machine::wait_for_address(&args.address_search(), &args.data_dir.join("witness"), health).await,
+        None => machine::wait_for_address(&args.address_search(), health).await,
     };
     machine::wait_until_assigned(address, "--advertise-address", health).await;
     address

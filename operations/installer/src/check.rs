@@ -281,10 +281,7 @@ fn selinux(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
 }
 
 fn address(options: &Options) -> Vec<PreflightFailure> {
-    let (flag, given) = match options.role.service {
-        Service::AGENT => ("--node-ip", options.node_ip),
-        _ => ("--advertise-address", options.advertise_address),
-    };
+    let given = if options.role.service == Service::AGENT { options.node_ip } else { options.advertise_address };
     if let Some(address) = options.node_ip.filter(|ip| options.role.node.is_some() && !machine::has_address(*ip)) {
         let fix = "name one of its addresses, or bring that interface up; behind NAT, the public one is the --node-external-ip";
         return vec![PreflightFailure::fatal(format!("--node-ip: this machine does not have {address}"), fix)];
@@ -301,7 +298,8 @@ fn address(options: &Options) -> Vec<PreflightFailure> {
     if given.is_some() || options.address_search.find().is_some() {
         return Vec::new();
     }
-    vec![PreflightFailure::fatal("there is neither a default route nor exactly one address", format!("add {flag} IP"))]
+    let (cause, fix) = options.address_search.problem();
+    vec![PreflightFailure::fatal(cause, fix)]
 }
 
 fn disk(Options { role, .. }: &Options) -> Vec<PreflightFailure> {

@@ -22,13 +22,14 @@ const SIGNS_OF_USE: [&str; 13] = [
     "containerd/config.toml",
 ];
 /// The entries that an operator, an installation or a failed first start can leave in a folder that has no sign of use.
-const PREPARED: [&str; 15] = [
+const PREPARED: [&str; 16] = [
     "containerd",
     "etc",
     "images",
     "kubelet",
     "lost+found",
     "manifests",
+    "network-address",
     "network-interface",
     "pki",
     "pod-manifests",

@@ -3,59 +3,37 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
-use std::path::Path;
 use std::time::Duration;
 
-use file_util::atomic_file;
 use futures::future::BoxFuture;
 use health::{Check, Health};
-use nix::net::if_::if_nametoindex;
 use node::SecondAddress;
 use tokio::time::sleep;
 
-use crate::detect::{Assigned, Search, addresses, is_beside, second};
+use crate::detect::{Assigned, Search, addresses, is_beside, is_link_local, second};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
 const CONFIRMING_POLLS: u32 = 3;
-/// The file in the `folder` of the role, such as `DATA_DIR/agent`, that names the interface on which the machine's address was last detected.
-const INTERFACE_FILE: &str = "network-interface";
 const LOST_FIX: &str =
-    "check the link and DHCP (`ip address`, `ip route`); to move to another interface, restart Xebec";
+    "check the link and DHCP (`ip address`, `ip route`); to move to another interface, set --network-interface";
 
 fn check(health: &Health) -> Check {
-    health.check(
-        "address",
-        "check the link and DHCP (`ip address`, `ip route`); on a machine with several addresses and no default route, set \
-         --advertise-address on a master, --node-ip on a node",
-    )
+    health.check("address", LOST_FIX)
 }
 
-/// Waits until an address by which other machines can reach this one is detected, and returns it. `search` gives the IP family and,
-/// optionally, the interface to use. In the meantime the health check `address` fails.
-pub async fn wait_for_address(search: &Search, folder: &Path, health: &Health) -> IpAddr {
-    let (check, file) = (check(health), folder.join(INTERFACE_FILE));
-    let recorded = std::fs::read_to_string(&file).ok();
+/// Waits until an address by which other machines can reach this one is detected, records it, and returns it. In the meantime the health
+/// check `address` fails.
+pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
+    let check = check(health);
     loop {
-        let former = recorded.as_deref().filter(|name| if_nametoindex(*name).is_ok());
-        if let Some((interface, address)) = search.assigned(former) {
-            if former != Some(&interface)
-                && let Err(error) = atomic_file::write_private(&file, &interface)
-            {
-                tracing::warn!(%error, "failed to record the interface of this machine's address");
-            }
+        if let Some(found) = search.assigned() {
+            search.note(found.clone());
             check.pass();
-            return address;
+            return found.1;
         }
-        let family = if search.is_ipv6 { "IPv6" } else { "IPv4" };
-        let cause = match (&search.interface, former) {
-            (Some(name), _) => format!("--network-interface {name} has no {family} address"),
-            (None, Some(name)) => {
-                format!("there is no default route, and {name}, which had the last one, has none ({family})")
-            }
-            (None, None) => format!("there is neither a default route nor exactly one address ({family})"),
-        };
-        check.fail(format_args!("waiting for an address: {cause}"));
+        let (cause, fix) = search.problem();
+        check.fail_with_fix(format_args!("waiting for an address: {cause}"), fix);
         sleep(POLL).await;
     }
 }
@@ -75,9 +53,13 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
 
 /// Waits until the interface of the address `current` has another one in its place, and returns that. While the machine still has `current`,
 /// changes of routes, such as a VPN's, are ignored.
-pub async fn address_changed(current: IpAddr, interface: Option<String>, health: &Health) -> IpAddr {
-    let search = Search { is_ipv6: current.is_ipv6(), interface };
-    follow(Some(current), |former| search.successor(former), |_| true, &check(health)).await
+pub async fn address_changed(current: IpAddr, search: Search, health: &Health) -> IpAddr {
+    let search = Search { is_ipv6: current.is_ipv6(), ..search };
+    let check = check(health);
+    let (interface, new) = follow(current, |interface| search.successor(interface), |_| true, &check).await;
+    // The address may have moved to that interface since the start.
+    search.note((interface, new));
+    new
 }
 
 /// How a node finds and follows its address of the cluster's second IP family.
@@ -88,27 +70,37 @@ fn second_changed(primary: IpAddr, current: Option<IpAddr>, health: &Health) -> 
     let check = health.check("second-address", "check the link, the router and DHCP (`ip address`, `ip route`)");
     check.pass();
     Box::pin(async move {
-        follow(current, |_| second(primary), |current| is_beside(primary, current), &check).await;
+        let Some(current) = current else {
+            return second_appears(primary).await;
+        };
+        // A router that announces a private prefix may only have lost its public one for a while.
+        let is_private = matches!(current, IpAddr::V6(address) if address.is_unique_local());
+        let detect = |_: Option<&str>| {
+            let is_better =
+                |new: IpAddr| !is_beside(primary, current) || matches!(new, IpAddr::V6(new) if !new.is_unique_local());
+            second(primary).filter(|(_, new)| is_better(*new))
+        };
+        follow(current, detect, |current| !is_private && is_beside(primary, current), &check).await;
     })
 }
 
-/// Waits until the machine lacks the address `current`, and `detect` has found another one on the same interface for long enough. Without a
-/// `current` one, the first will do. An address that is not `is_final` only stands in until `detect` finds another.
+async fn second_appears(primary: IpAddr) {
+    loop {
+        sleep(2 * POLL).await;
+        if let Some((_, new)) = second(primary) {
+            return tracing::info!(%new, "this machine has a second address now: restarting with it");
+        }
+    }
+}
+
+/// Waits until the machine lacks the address `current`, and `detect` has found another one on the same interface for long enough. An address
+/// that is not `is_final` only stands in until `detect` finds another.
 async fn follow(
-    current: Option<IpAddr>,
+    current: IpAddr,
     detect: impl Fn(Option<&str>) -> Option<Assigned>,
     is_final: impl Fn(IpAddr) -> bool,
     check: &Check,
-) -> IpAddr {
-    let Some(current) = current else {
-        loop {
-            sleep(2 * POLL).await;
-            if let Some((_, new)) = detect(None) {
-                tracing::info!(%new, "this machine has a second address now: restarting with it");
-                return new;
-            }
-        }
-    };
+) -> Assigned {
     let mut change = Change::default();
     loop {
         let held = addresses().find(|(_, own)| *own == current);
@@ -120,15 +112,11 @@ async fn follow(
         let held = held.filter(|_| is_final(current) && !is_link_local(current)).map(|(interface, _)| interface);
         let candidate = if held.is_none() { detect(change.interface.as_deref()) } else { None };
         if let Some(new) = change.observe(held, candidate.filter(|(_, new)| *new != current)) {
-            tracing::warn!(old = %current, %new, "this machine's address has changed: restarting with the new one");
+            tracing::warn!(old = %current, new = %new.1, "this machine's address has changed: restarting with the new one");
             return new;
         }
         sleep(POLL).await;
     }
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V4(address) if address.is_link_local())
 }
 
 /// Detects, from successive polls, whether the machine's address has changed.
@@ -142,9 +130,9 @@ struct Change {
 }
 
 impl Change {
-    /// Records one poll of the machine's addresses. Returns the address of `candidate` once it has been seen in enough consecutive polls to
+    /// Records one poll of the machine's addresses. Returns `candidate` once it has been seen in enough consecutive polls to
     /// count as the machine's new address. `held` is the interface that still has the current address, if any.
-    fn observe(&mut self, held: Option<String>, candidate: Option<Assigned>) -> Option<IpAddr> {
+    fn observe(&mut self, held: Option<String>, candidate: Option<Assigned>) -> Option<Assigned> {
         let before = self.pending.take();
         if held.is_some() {
             self.interface = held;
@@ -154,9 +142,8 @@ impl Change {
         let candidate = candidate.filter(|(name, address)| is_home(name) && !is_link_local(*address))?;
         let before = before.filter(|(pending, _)| *pending == candidate);
         let polls = before.map_or(0, |(_, polls)| polls) + 1;
-        let address = candidate.1;
-        self.pending = Some((candidate, polls));
-        (polls >= CONFIRMING_POLLS).then_some(address)
+        self.pending = Some((candidate.clone(), polls));
+        (polls >= CONFIRMING_POLLS).then_some(candidate)
     }
 }
 

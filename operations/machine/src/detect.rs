@@ -1,8 +1,11 @@
 //! Detects the address by which other machines reach this one, in either IP family.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+use std::path::PathBuf;
 
-use nix::sys::socket::SockaddrStorage;
+use nix::sys::socket::{SockaddrStorage, setsockopt, sockopt};
+
+use crate::{InterfaceRecord, default_route};
 
 /// An address and the name of its interface.
 pub(super) type Assigned = (String, IpAddr);
@@ -37,29 +40,65 @@ pub struct Search {
     pub is_ipv6: bool,
     /// The interface that `--network-interface` names.
     pub interface: Option<String>,
+    /// The folder with the machine's [`InterfaceRecord`], if it keeps one.
+    pub folder: Option<PathBuf>,
 }
 
 impl Search {
-    /// Detects the machine's IP address, without sending a packet. It is the address of the configured network interface, or else that of
-    /// the default route's interface, or else the machine's only address.
+    /// Detects the machine's IP address, without sending a packet. Its interface is the configured one, or else the recorded one, or else that
+    /// of the default route. Without any of those, it is the machine's only address.
     pub fn find(&self) -> Option<IpAddr> {
-        self.assigned(None).map(|(_, address)| address)
+        self.assigned().map(|(_, address)| address)
     }
 
-    /// Without a default route, only an address of the `former` interface counts: the others lead elsewhere while its link is down.
-    pub(super) fn assigned(&self, former: Option<&str>) -> Option<Assigned> {
-        self.choose(&lasting_addresses(), self.default_source(), former)
+    /// Says why no address is found, and what to do about it.
+    pub fn problem(&self) -> (String, String) {
+        const LINK: &str = "check the link and DHCP (`ip address`, `ip route`)";
+        let family = if self.is_ipv6 { "IPv6" } else { "IPv4" };
+        match (&self.interface, self.record().zip(self.folder.as_deref())) {
+            (Some(name), _) => (format!("--network-interface {name} has no {family} address"), LINK.to_owned()),
+            (None, Some((InterfaceRecord { interface, .. }, folder))) => (
+                format!("{interface}, the interface of this machine's address, has none ({family})"),
+                format!(
+                    "{LINK}. To move to another interface, set --network-interface (--advertise-address on a witness), or delete {}",
+                    InterfaceRecord::path(folder).display()
+                ),
+            ),
+            (None, None) => (
+                format!("there is neither a default route nor exactly one address ({family})"),
+                format!("{LINK}, or set --advertise-address on a master, --node-ip on a node"),
+            ),
+        }
     }
 
-    /// Detects the address that takes the place of a lost one. Without a default route, one with the prefix /32 does not: that is a virtual
-    /// address, which keepalived or kube-vip has left on the interface.
-    pub(super) fn successor(&self, former: Option<&str>) -> Option<Assigned> {
+    fn record(&self) -> Option<InterfaceRecord> {
+        InterfaceRecord::read(self.folder.as_deref()?)
+    }
+
+    /// Records that the machine has its address there. One that only stands in until DHCP responds is not kept.
+    pub(super) fn note(&self, (interface, address): Assigned) {
+        if let Some(folder) = &self.folder {
+            InterfaceRecord { interface, address: (!is_link_local(address)).then_some(address) }.write(folder);
+        }
+    }
+
+    pub(super) fn assigned(&self) -> Option<Assigned> {
+        self.choose(&lasting_addresses(), self.default_source(), self.record())
+    }
+
+    /// Detects the address that takes the place of a lost one. One with the prefix /32 does so only as the source of the default route:
+    /// otherwise it is a virtual address, which keepalived or kube-vip has left on the interface.
+    pub(super) fn successor(&self, interface: Option<&str>) -> Option<Assigned> {
         let (mut lasting, source) = (lasting_addresses(), self.default_source());
-        lasting.retain(|(_, address)| source.is_some() || !has_no_subnet(*address));
-        self.choose(&lasting, source, former)
+        lasting.retain(|own| source.as_ref() == Some(own) || !has_no_subnet(own.1));
+        self.choose(
+            &lasting,
+            source,
+            interface.map(|name| InterfaceRecord { interface: name.to_owned(), address: None }),
+        )
     }
 
-    /// Returns the source address that the kernel would use for the default route, and its interface.
+    /// Returns the source address that the kernel would use for the main table's default route, and the interface that has that address.
     fn default_source(&self) -> Option<Assigned> {
         let (any, anywhere): (IpAddr, IpAddr) = if self.is_ipv6 {
             (Ipv6Addr::UNSPECIFIED.into(), [0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1].into())
@@ -67,24 +106,43 @@ impl Search {
             (Ipv4Addr::UNSPECIFIED.into(), [203, 0, 113, 1].into())
         };
         let socket = UdpSocket::bind((any, 0)).ok()?;
+        // Without such a route, or without root before Linux 5.7, the routing rules decide.
+        if let Some(interface) = default_route::interface(self.is_ipv6) {
+            let _ = setsockopt(&socket, sockopt::BindToDevice, &interface.into());
+        }
         socket.connect((anywhere, 9)).ok()?;
         let source = socket.local_addr().ok()?.ip();
         addresses().find(|(_, own)| *own == source)
     }
 
-    fn choose(&self, lasting: &[Assigned], source: Option<Assigned>, former: Option<&str>) -> Option<Assigned> {
+    fn choose(
+        &self,
+        lasting: &[Assigned],
+        source: Option<Assigned>,
+        record: Option<InterfaceRecord>,
+    ) -> Option<Assigned> {
+        let is_named = |name: &String| self.interface.as_ref() == Some(name);
         // The kernel picks one of those when the real interface has none.
-        let all = lasting.iter().filter(|(name, _)| !is_added(name) || self.interface.as_ref() == Some(name));
+        let all = lasting.iter().filter(|(name, address)| is_named(name) || !(is_added(name) || address.is_loopback()));
         let all = all.filter(|(_, address)| address.is_ipv6() == self.is_ipv6);
-        let interface = self.interface.as_deref().or(source.as_ref().map(|s| &*s.0)).or(former);
-        let Some(interface) = interface else {
+        let last = record.as_ref().and_then(|record| record.address);
+        // The address may have moved, as into a bridge, or its interface may have a new name.
+        let recorded = record.as_ref().map(|record| {
+            let holders = all.clone().filter(|(_, address)| Some(*address) == last).map(|(name, _)| name);
+            holders.min_by_key(|name| **name != record.interface).unwrap_or(&record.interface)
+        });
+        let Some(interface) = self.interface.as_ref().or(recorded).or(source.as_ref().map(|(name, _)| name)) else {
             // Sites without a network beyond their own often have no default route.
             let mut real = all.filter(|(name, _)| name != "lo" && !name.starts_with("br-"));
             return real.next().filter(|_| real.next().is_none()).cloned();
         };
         let own = all.filter(|(name, _)| name == interface);
-        own.min_by_key(|own| Some(*own) != source.as_ref()).cloned()
+        own.min_by_key(|own| (Some(own.1) != last, Some(*own) != source.as_ref(), is_link_local(own.1))).cloned()
     }
+}
+
+pub(super) fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(address) if address.is_link_local())
 }
 
 fn is_added(interface: &str) -> bool {
@@ -99,8 +157,8 @@ pub(super) fn second(primary: IpAddr) -> Option<Assigned> {
     let is_ipv6 = !primary.is_ipv6();
     let (interface, _) = addresses().find(|(_, own)| *own == primary).unzip();
     let interfaces = [interface.filter(|name| name != "lo"), None].into_iter();
-    let mut searches = interfaces.map(|interface| Search { is_ipv6, interface });
-    searches.find_map(|search| search.assigned(None))
+    let mut searches = interfaces.map(|interface| Search { is_ipv6, interface, folder: None });
+    searches.find_map(|search| search.assigned())
 }
 
 /// Returns whether `address` is on the interface of `primary`, and is not deprecated there, as that of a former prefix is.
@@ -179,10 +237,31 @@ mod tests {
             (None, Some(("br-lan", "fd46::1")), Some("fd46::1")),
             (None, None, None),
         ] {
-            let search = Search { is_ipv6: true, interface: interface.map(str::to_owned) };
+            let search = Search { is_ipv6: true, interface: interface.map(str::to_owned), folder: None };
             let source = source.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
             let found = search.choose(&lasting, source, None).map(|(_, ip)| ip.to_string());
             assert_eq!(found.as_deref(), expected, "{interface:?}");
+        }
+    }
+
+    #[test]
+    fn machine_leaves_its_recorded_interface_only_for_a_flag_or_with_its_address() {
+        let assigned =
+            |text: &str| text.split_once(' ').map(|(name, ip)| (name.to_owned(), ip.parse().unwrap())).unwrap();
+        for (flag, present, expected) in [
+            (None, "wwan0 100.64.0.2", None),
+            (None, "wwan0 100.64.0.2,eth0 192.0.2.9", Some("eth0 192.0.2.9")),
+            (None, "eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
+            (None, "wwan0 100.64.0.2,br0 192.0.2.1", Some("br0 192.0.2.1")),
+            (None, "tun0 192.0.2.1,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
+            (None, "kube-ipvs0 192.0.2.1", None),
+            (Some("wwan0"), "eth0 192.0.2.1,wwan0 100.64.0.2", Some("wwan0 100.64.0.2")),
+        ] {
+            let lasting = Vec::from_iter(present.split(',').map(assigned));
+            let search = Search { is_ipv6: false, interface: flag.map(str::to_owned), folder: None };
+            let record = InterfaceRecord { interface: "eth0".to_owned(), address: Some([192, 0, 2, 1].into()) };
+            let found = search.choose(&lasting, lasting.first().cloned(), Some(record));
+            assert_eq!(found, expected.map(assigned), "{present}");
         }
     }
 }

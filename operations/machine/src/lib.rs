@@ -5,8 +5,10 @@
 
 mod address;
 pub mod data_disk;
+mod default_route;
 mod detect;
 pub mod health_socket;
+mod interface_record;
 pub mod k3s_guard;
 mod master_addresses;
 pub mod pending_reboot;
@@ -20,6 +22,7 @@ use anyhow::{Context, Result, ensure};
 
 pub use address::{SECOND_ADDRESS, address_changed, wait_for_address, wait_until_assigned};
 pub use detect::{Search, has_only_ipv6};
+pub use interface_record::InterfaceRecord;
 pub use master_addresses::{AddressFlags, MasterAddresses};
 
 /// Returns the host name in lower case, as node names require.

@@ -13,7 +13,7 @@ use crate::cli::ServerArgs;
 pub(super) async fn wait(args: &ServerArgs, addresses: &MasterAddresses, health: &Health) -> IpAddr {
     machine::wait_until_assigned(args.bind_address, "--bind-address", health).await;
     let Some((flag, address)) = addresses.own else {
-        return machine::wait_for_address(&args.address_search(), &args.data_dir.join("server"), health).await;
+        return machine::wait_for_address(&args.address_search(), health).await;
     };
     // Only the store listens on it. Without that it may be a NAT gateway's.
     if args.store_peer_port != 0 || args.store_client_port != 0 {
@@ -33,8 +33,7 @@ pub(super) async fn changed(args: &ServerArgs, resolved: &ResolvedConfig) {
     if resolved.is_address_fixed {
         return std::future::pending().await;
     }
-    let interface = args.agent.network_interface.clone();
-    machine::address_changed(resolved.own_address, interface, &resolved.health).await;
+    machine::address_changed(resolved.own_address, args.address_search(), &resolved.health).await;
 }
 
 /// Returns the address on which the API server listens. If the bind address is unspecified and the own address is IPv6, it is

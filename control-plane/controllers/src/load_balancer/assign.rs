@@ -6,7 +6,7 @@ use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-use corev1_helpers::{Labels, has_labels};
+use corev1_helpers::{Labels, k3s_load_balancer};
 
 /// The maximum number of nodes whose addresses are listed in a LoadBalancer Service's status.
 const MAX_NODES: usize = 100;
@@ -197,7 +197,7 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
 
 impl Request {
     pub fn selects(&self, node: &NodeAddresses) -> bool {
-        has_labels(&self.node_selector, &node.labels)
+        k3s_load_balancer::serves(&self.node_selector, &node.labels)
     }
 
     /// Returns `node_selector` as kubectl's `--selector` takes it, unless it is empty.
@@ -205,9 +205,11 @@ impl Request {
         self.node_selector.iter().map(|(key, value)| format!("{key}={value}")).reduce(|a, b| format!("{a},{b}"))
     }
 
-    /// Returns whether no node can serve both Services, because they need different values of one label.
-    fn is_on_other_nodes(&self, other: &Self) -> bool {
-        self.node_selector.iter().any(|(key, value)| other.node_selector.get(key).is_some_and(|theirs| theirs != value))
+    /// Returns whether the Services name different pools, and no node is in both.
+    fn is_on_other_nodes(&self, other: &Self, supply: &Supply) -> bool {
+        let pools = [self, other].map(|request| request.node_selector.get(k3s_load_balancer::POOL));
+        matches!(pools, [Some(own), Some(theirs)] if own != theirs)
+            && !supply.nodes.values().any(|node| self.selects(node) && other.selects(node))
     }
 
     fn lacks_nodes(&self) -> Unassigned {
@@ -303,7 +305,7 @@ impl<'a> Taken<'a> {
     fn conflict_at(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
         let ports = self.ports.get(&place.pool_address());
         let users = ports.and_then(|ports| ports.get(port)).into_iter().flatten();
-        let mut users = users.filter(|(other, _)| place.is_pool() || !request.is_on_other_nodes(other));
+        let mut users = users.filter(|(other, _)| place.is_pool() || !request.is_on_other_nodes(other, self.supply));
         let user =
             users.find(|(other, at)| at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f)));
         if let Place::Pool(address) = place {

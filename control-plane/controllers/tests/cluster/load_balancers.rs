@@ -143,7 +143,7 @@ async fn pool_address_in_conflict_is_replaced_only_until_it_is_first_announced()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn labels_of_k3s_choose_the_nodes_of_a_service_while_any_node_has_enablelb() {
+async fn labels_of_k3s_choose_the_nodes_of_a_service() {
     const ENABLED: &str = "svccontroller.k3s.cattle.io/enablelb";
     const POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
     let cluster = Cluster::start_with(|options| options.service_lb = true).await;
@@ -154,12 +154,13 @@ async fn labels_of_k3s_choose_the_nodes_of_a_service_while_any_node_has_enablelb
     }
     create(&cluster, "web", None).await;
     cluster.merge::<Service>("default", "web", json!({"metadata": {"labels": {POOL: "inside"}}})).await;
-    let selector = format!("{ENABLED}=true,{POOL}=inside");
+    let of_pool = format!("{POOL}=inside");
+    let of_both = format!("{ENABLED}=true,{of_pool}");
     for (labels, addresses, selector) in [
-        (json!({POOL: "inside"}), 2, None),
-        (json!({ENABLED: "true"}), 1, Some(selector.as_str())),
-        (json!({ENABLED: null}), 2, None),
+        (json!({POOL: "inside"}), 1, Some(of_pool.as_str())),
+        (json!({ENABLED: "true"}), 1, Some(of_both.as_str())),
         (json!({ENABLED: "false"}), 0, None),
+        (json!({ENABLED: null, POOL: null, "lbpool.svccontroller.k3s.cattle.io/inside": "true"}), 1, Some(&of_pool)),
     ] {
         cluster.merge::<Node>("", "b", json!({"metadata": {"labels": labels}})).await;
         let holds = |service: &Service| {
@@ -171,5 +172,16 @@ async fn labels_of_k3s_choose_the_nodes_of_a_service_while_any_node_has_enablelb
         };
         cluster.eventually::<Service>("default", "web", holds).await;
     }
+
+    // Services of two pools share a port only while no node is in both.
+    let other = json!({"metadata": {"name": "other", "labels": {POOL: "outside"}},
+        "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
+    cluster.merge::<Node>("", "b", json!({"metadata": {"labels": {POOL: "outside"}}})).await;
+    cluster.create_in::<Service>("default", other).await;
+    let has = |text: &'static str| move |service: &Service| json!(service.status).to_string().contains(text);
+    cluster.eventually::<Service>("default", "other", has("PortUnavailable")).await;
+    cluster.merge::<Node>("", "a", json!({"metadata": {"labels": {POOL: "outside"}}})).await;
+    cluster.merge::<Node>("", "b", json!({"metadata": {"labels": {POOL: null}}})).await;
+    cluster.eventually::<Service>("default", "other", has("192.0.2.1")).await;
     cluster.stop().await;
 }

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::custom::{Custom, Files};
+use super::custom::{Custom, Files, kept_keys};
 use crate::checkpoint::Checkpoint;
 use crate::watch_failures::warn_once;
 
@@ -28,13 +28,11 @@ const MAX_MESSAGE: usize = 1000;
 /// The delay before a failed write to the disk, or a failed write of an Event, is retried.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
-/// What the cluster DNS makes of the directives of `coredns-custom` that protect names. Upgrades and imports check it in advance.
+/// What the cluster DNS makes of the directives of `coredns-custom` that protect names. Imports check it in advance.
 #[derive(Debug, Default)]
 pub struct CustomDns {
     /// The problems because of which names get SERVFAIL, each with its key and line.
     pub rejections: Vec<String>,
-    /// Whether any names are forwarded over TLS.
-    pub uses_tls: bool,
 }
 
 impl CustomDns {
@@ -51,9 +49,9 @@ impl CustomDns {
     }
 
     pub(super) fn of_files(files: &Files) -> CustomDns {
-        let (custom, problems) = Custom::read(files, &[]);
+        let (_, problems) = Custom::read(files, &[]);
         let rejections = problems.iter().filter(|problem| problem.fails_names()).map(ToString::to_string);
-        CustomDns { rejections: rejections.collect(), uses_tls: custom.uses_tls }
+        CustomDns { rejections: rejections.collect() }
     }
 }
 
@@ -65,14 +63,24 @@ fn files_of(config_map: &ConfigMap) -> Files {
 }
 
 /// Watches the ConfigMap `coredns-custom` forever and publishes its data to `files`, which starts with the content of `saved`, if there is
-/// any. `own` are the addresses of the cluster DNS.
-pub(super) async fn follow(client: Client, own: &[IpAddr], saved: &Checkpoint, files: &watch::Sender<Option<Files>>) {
+/// any. `kept` gets the keys that keep an earlier text there. `own` are the addresses of the cluster DNS.
+pub(super) async fn follow(
+    client: Client,
+    own: &[IpAddr],
+    saved: &Checkpoint,
+    files: &watch::Sender<Option<Files>>,
+    kept: &watch::Sender<Vec<String>>,
+) {
     let object = watch::Sender::new(None);
     tokio::join!(
         keep_saved(files.subscribe(), saved),
         report(Api::namespaced(client.clone(), NAMESPACE), object.subscribe(), own),
         watch_config_map(Api::namespaced(client, NAMESPACE), |found| {
-            let data = found.as_ref().map(files_of).unwrap_or_default();
+            let mut data = found.as_ref().map(files_of).unwrap_or_default();
+            let former = files.borrow().clone().unwrap_or_default();
+            let keys = kept_keys(&data, &former);
+            data.extend(former.into_iter().filter(|(key, _)| keys.contains(key)));
+            kept.send_replace(keys);
             if files.borrow().as_ref() != Some(&data) {
                 if found.is_some() {
                     tracing::info!(keys = data.len(), "applying the ConfigMap {NAME}");

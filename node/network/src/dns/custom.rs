@@ -32,6 +32,20 @@ use super::outcome::Outcome;
 /// The data of the ConfigMap `coredns-custom`: the text of each file, by key.
 pub(super) type Files = BTreeMap<String, String>;
 
+/// Returns the keys of `edited` that do not parse and keep their text in `former`, as CoreDNS keeps its configuration. A key that newly asks for
+/// protection is not among them, so that it fails closed.
+pub(super) fn kept_keys(edited: &Files, former: &Files) -> Vec<String> {
+    let keeps = |key: &String, text: &String| {
+        let is_usable = |old: &String| {
+            syntax::parse(old).is_ok() && (protection::is_mentioned_in(old) || !protection::is_mentioned_in(text))
+        };
+        (key.ends_with(".override") || key.ends_with(".server"))
+            && syntax::parse(text).is_err()
+            && former.get(key).is_some_and(is_usable)
+    };
+    edited.iter().filter(|(key, text)| keeps(key, text)).map(|(key, _)| key.clone()).collect()
+}
+
 /// The directory at which k3s mounts the ConfigMap `coredns-custom` in its CoreDNS pods.
 const MOUNT: &str = "/etc/coredns/custom/";
 
@@ -75,7 +89,7 @@ enum Rejection {
 enum ConfigError {
     #[error("{0}, so the names that it may cover get SERVFAIL")]
     Rejected(#[from] Rejection),
-    #[error("{0}. The whole key is ignored")]
+    #[error("{0}. Nodes keep the key's last valid text, or else ignore it")]
     Syntax(SyntaxError),
     #[error("the key is ignored: its name must end in .server or .override, or a directive must name it as a file")]
     UnusedKey,
@@ -123,7 +137,6 @@ struct Context<'a> {
     zones: Vec<Name>,
     is_main: bool,
     used: Vec<&'a str>,
-    uses_tls: bool,
     problems: Vec<Problem>,
 }
 
@@ -318,14 +331,12 @@ pub(super) struct Custom {
     zones: BTreeMap<Name, usize>,
     /// The zones of skipped server blocks that protect names. No other block may answer in their place.
     skipped: Vec<Name>,
-    /// Whether any names are forwarded over TLS.
-    pub(super) uses_tls: bool,
 }
 
 impl Default for Custom {
     fn default() -> Custom {
         let main = Block { kubernetes: vec![Kubernetes::default()], ..Block::default() };
-        Custom { main, blocks: Vec::new(), zones: BTreeMap::new(), skipped: Vec::new(), uses_tls: false }
+        Custom { main, blocks: Vec::new(), zones: BTreeMap::new(), skipped: Vec::new() }
     }
 }
 
@@ -341,16 +352,8 @@ impl Custom {
     /// DNS.
     pub(super) fn read(files: &Files, own: &[IpAddr]) -> (Custom, Vec<Problem>) {
         let mut custom = Custom::default();
-        let mut context = Context {
-            files,
-            own,
-            key: "",
-            zones: Vec::new(),
-            is_main: false,
-            used: Vec::new(),
-            uses_tls: false,
-            problems: Vec::new(),
-        };
+        let mut context =
+            Context { files, own, key: "", zones: Vec::new(), is_main: false, used: Vec::new(), problems: Vec::new() };
         for (key, text) in files {
             context.key = key;
             context.is_main = key.ends_with(".override");
@@ -373,7 +376,6 @@ impl Custom {
                 context.report(1, ConfigError::UnusedKey);
             }
         }
-        custom.uses_tls = context.uses_tls;
         (custom, context.problems)
     }
 

@@ -181,15 +181,16 @@ impl Supervisor {
     pub(crate) async fn run(&self, sources: &Sources<'_>) {
         let (client, own) = (sources.client.clone(), &self.config.addresses);
         let each = self.listeners.iter().map(|one| self.keep_serving(one, sources));
+        let kept = watch::Sender::new(Vec::new());
         tokio::join!(
-            config_map::follow(client, own, &self.saved_custom, &self.custom),
-            self.report_rejections(sources),
+            config_map::follow(client, own, &self.saved_custom, &self.custom, &kept),
+            self.report_rejections(sources, kept.subscribe()),
             futures::future::join_all(each),
         );
     }
 
-    /// Fails a check while `coredns-custom` makes names get SERVFAIL, unless the user's own DNS pods get the queries.
-    async fn report_rejections(&self, sources: &Sources<'_>) {
+    /// Fails a check while `coredns-custom` makes names get SERVFAIL or has `kept` keys, unless the user's own DNS pods get the queries.
+    async fn report_rejections(&self, sources: &Sources<'_>, mut kept: watch::Receiver<Vec<String>>) {
         const FIX: &str = "correct or remove that part of the ConfigMap kube-system/coredns-custom, or run CoreDNS";
         let (mut custom, mut rejections) = (self.custom.subscribe(), Vec::new());
         custom.mark_changed();
@@ -198,10 +199,13 @@ impl Supervisor {
                 Ok(()) = custom.changed() => {
                     rejections = custom.borrow_and_update().as_ref().map(CustomDns::of_files).unwrap_or_default().rejections;
                 }
-                () = sleep(PROBE_PERIOD), if !rejections.is_empty() => {}
+                Ok(()) = kept.changed() => {}
+                () = sleep(PROBE_PERIOD), if !sources.config_check.passes() || !rejections.is_empty() => {}
             }
             let is_serving = || !self.config.addresses.iter().all(|address| sources.is_replaced(*address));
-            let first = rejections.first().filter(|_| is_serving());
+            let outdated =
+                kept.borrow().first().map(|key| format!("{key} does not parse, so its last valid text is used"));
+            let first = rejections.first().cloned().or(outdated).filter(|_| is_serving());
             sources.config_check.fail_each(first.map(|rejection| (format!("coredns-custom: {rejection}"), FIX)));
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use corev1_helpers::{Labels, has_labels};
+use corev1_helpers::{Labels, k3s_load_balancer};
 use ipnet::IpNet;
 
 use super::cluster_dns::or_built_in;
@@ -46,7 +46,7 @@ pub(super) struct NodeState {
 impl NodeState {
     /// Returns whether this node serves a LoadBalancer Service at `addresses`, even if the Service's status does not list them.
     pub(super) fn serves_at_own_addresses(&self, service: &ServiceInfo) -> bool {
-        service.at_node_addresses && has_labels(&service.node_selector, &self.labels)
+        service.at_node_addresses && k3s_load_balancer::serves(&service.node_selector, &self.labels)
     }
 }
 

@@ -111,6 +111,7 @@ impl Before {
             service.environment_file(),
             service.data_dir_record(),
             role.data_dir.join(SNAPSHOTTER),
+            machine::InterfaceRecord::path(&role.data_dir.join(service.role)),
         ];
         let other_files = others.into_iter().chain(init.mounts_file()).map(SavedFile::read).collect::<Result<_>>()?;
         let (invocation, state) = init.state()?;

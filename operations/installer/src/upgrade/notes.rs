@@ -1,6 +1,5 @@
 //! The notes of docs/upgrade-notes.md that objects or machines can decide. Each note lists what it affects.
 
-mod dns;
 mod load_balancers;
 mod objects;
 
@@ -8,7 +7,6 @@ use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use kube::Client;
 use masters::version::Version;
-use serde_json::Value;
 
 use super::remote::Remote;
 
@@ -25,8 +23,6 @@ struct Note {
 }
 
 enum Affects {
-    /// The objects at these paths for which the function holds.
-    Objects(&'static [&'static str], fn(&Value) -> bool),
     /// The objects that the function finds.
     Found(fn(&Client) -> BoxFuture<'_, Result<Vec<String>>>),
     /// The lines that this step of `steps.sh` prints on a machine.
@@ -37,55 +33,16 @@ enum Affects {
 
 static NOTES: &[Note] = &[
     Note {
-        since: V0_7,
+        since: Version::new(0, 8, 0),
         stops: false,
-        text: "validating admission sees a Service's cluster IPs, IP families and node ports, so check",
-        affects: Affects::Objects(
-            &[
-                "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
-                "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-            ],
-            objects::validates_services,
-        ),
+        text: "a machine without a flag for its address waits for the interface that it used last, so check that these are right",
+        affects: Affects::Machines("interface"),
     },
     Note {
-        since: V0_7,
-        stops: false,
-        text: "a custom resource has the fields and defaults of the version that it is stored in, which may be older for",
-        affects: Affects::Objects(
-            &["/apis/apiextensions.k8s.io/v1/customresourcedefinitions"],
-            objects::has_older_objects_and_no_webhook,
-        ),
-    },
-    Note {
-        since: V0_7,
-        stops: false,
-        text: "the mirrors of registries.yaml also apply to a registry that has only certificates in",
-        affects: Affects::Machines("docker-certificates"),
-    },
-    Note {
-        since: V0_7,
+        since: Version::new(0, 8, 0),
         stops: true,
-        text: "k3s' labels enablelb and lbpool choose the nodes of a load balancer, so correct or remove them for",
-        affects: Affects::Found(|client| Box::pin(load_balancers::that_lose_nodes(client))),
-    },
-    Note {
-        since: V0_7,
-        stops: true,
-        text: "the cluster DNS fails the names whose acl or encryption it cannot apply, so run CoreDNS or change",
-        affects: Affects::Found(|client| Box::pin(dns::rejections(client))),
-    },
-    Note {
-        since: V0_7,
-        stops: false,
-        text: "`forward tls://` takes effect, so check that every node reaches (by default on port 853) and trusts the resolvers of",
-        affects: Affects::Found(|client| Box::pin(dns::forwards_over_tls(client))),
-    },
-    Note {
-        since: V0_7,
-        stops: false,
-        text: "a node with --self-fence needs the kernel's softdog, and resets if its pods cannot be stopped; check",
-        affects: Affects::Machines("self-fence"),
+        text: "k3s' label lbpool counts without enablelb, and as lbpool.svccontroller.k3s.cattle.io/POOL, so correct the labels of",
+        affects: Affects::Found(|client| Box::pin(load_balancers::that_change_nodes(client))),
     },
     Note {
         since: V0_7,
@@ -117,20 +74,12 @@ fn between(from: &Version, to: &Version) -> impl Iterator<Item = &'static Note> 
 }
 
 pub async fn of_objects(client: &Client, from: &Version, to: &Version) -> Result<Vec<Finding>> {
-    const FAILED: &str = "cannot check the upgrade notes";
     let mut findings = Vec::new();
     for note in between(from, to) {
-        let mut subjects = Vec::new();
-        match note.affects {
-            Affects::Objects(paths, is_affected) => {
-                for path in paths {
-                    subjects.extend(objects::matching(client, path, is_affected).await.context(FAILED)?);
-                }
-            }
-            Affects::Found(find) => subjects = find(client).await.context(FAILED)?,
-            Affects::Machines(_) | Affects::Output(..) => {}
+        if let Affects::Found(find) = note.affects {
+            let subjects = find(client).await.context("cannot check the upgrade notes")?;
+            findings.extend(subjects.into_iter().map(|subject| note.finding(subject)));
         }
-        findings.extend(subjects.into_iter().map(|subject| note.finding(subject)));
     }
     Ok(findings)
 }
@@ -141,7 +90,7 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
         let lines = match note.affects {
             Affects::Machines(step) => remote.lines(&[step]).await?,
             Affects::Output(step, find) => find(&remote.lines(&[step]).await?.join("\n")),
-            Affects::Objects(..) | Affects::Found(_) => continue,
+            Affects::Found(_) => continue,
         };
         findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
     }

@@ -279,6 +279,19 @@ mod tests {
     }
 
     #[test]
+    fn recorded_interface_of_a_running_service_is_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap();
+        let store = path.join("server/store");
+        std::fs::create_dir_all(&store).unwrap();
+        let service = Service::start(&path, &path, &store);
+        let listed = || String::from_utf8(service.run(["interface"]).stdout).unwrap();
+        assert!(listed().starts_with("list:\nnone is recorded"), "{}", listed());
+        std::fs::write(path.join("server/network-interface"), "eth1").unwrap();
+        assert_eq!(listed(), "list:\neth1\n");
+    }
+
+    #[test]
     fn upgrade_tells_dpkg_to_keep_edited_configuration_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().canonicalize().unwrap();

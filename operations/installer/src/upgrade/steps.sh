@@ -108,24 +108,12 @@ filter-tables)
     echo list:
     for save in iptables-save ip6tables-save; do "$save" -t filter 2>/dev/null || true; done
     ;;
-docker-certificates)
+interface)
     echo list:
-    for folder in /etc/containerd/certs.d/*/; do [ ! -d "$folder" ] || [ -e "${folder}hosts.toml" ] || echo "$folder"; done
-    ;;
-self-fence)
-    echo list:
-    if grep -qsaz '^xebec-fence$' /proc/[0-9]*/cmdline; then
-        if systemd-detect-virt --quiet --container; then
-            echo "it runs in a container, so its StatefulSet pods will wait if it is lost"
-        elif grep -qsx 'Software Watchdog' /sys/class/watchdog/*/identity; then
-            # Xebec gives it this timeout.
-            grep -qsx 7 /sys/class/watchdog/*/timeout || echo "something else has loaded softdog, so stop that and unload it"
-        elif PATH=$PATH:/usr/sbin:/sbin modprobe --dry-run --quiet softdog 2>/dev/null; then
-            echo "it has softdog, which must not be used by anything else"
-        else
-            echo "it lacks softdog, so its StatefulSet pods will wait if it is lost"
-        fi
-    fi
+    # A service that runs has its data directory open.
+    { open_files; cat "/etc/xebec/$role.data-dir" 2>/dev/null || true; } |
+        while read -r one; do [ ! -s "$one/$role/network-interface" ] || awk 1 "$one/$role/network-interface"; done |
+        awk 'NR == 1; END { if (!NR) print "none is recorded, because a flag gives its address" }'
     ;;
 records)
     echo list:

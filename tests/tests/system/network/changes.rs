@@ -50,7 +50,39 @@ fn second_address_is_never_that_of_the_cluster_dns_and_follows_a_new_prefix() ->
     sh(&node, "ip address change 2001:db8:2::10/64 dev eth0 preferred_lft 0")?;
     sh(&node, "ip address add 2001:db8:3::10/64 dev eth0 nodad")?;
     eventually("the node leaves a deprecated prefix", TIMEOUT, || has("2001:db8:3::10"))?;
-    wait_for_check(&node, "second-address", None)
+    wait_for_check(&node, "second-address", None)?;
+
+    sh(&node, "ip -6 address flush dev eth0 scope global; ip address add fd00:7::10/64 dev eth0 nodad")?;
+    eventually("the node has its private address while the uplink is down", TIMEOUT, || has("fd00:7::10"))?;
+    sh(&node, "ip address add 2001:db8:4::10/64 dev eth0 nodad")?;
+    eventually("the node returns to a public one", TIMEOUT, || has("2001:db8:4::10"))
+}
+
+#[test]
+fn machine_ignores_a_vpn_that_takes_all_traffic_and_follows_its_address_into_a_bridge() -> Result<()> {
+    let network = Network::new()?;
+    let mut node = Machine::prepare(binary()?, network.host(10)?, "server", "node", &[])?;
+    node.arguments.retain(|flag| !flag.starts_with("--node-ip="));
+    let address = node.host.address.to_string();
+    // These are the rules of wg-quick.
+    let vpn = "ip link add vpn type bridge; ip link set vpn up; ip address add 198.51.100.7/32 dev vpn
+        ip route add default dev vpn table 51820
+        ip rule add not fwmark 51820 table 51820; ip rule add table main suppress_prefixlength 0";
+    sh(&node, vpn)?;
+    node.spawn()?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let has = |address: &str| contains(&kubectl.run("get node node -o jsonpath={.status.addresses}")?, address);
+    has(&address)?;
+
+    node.kill()?;
+    sh(
+        &node,
+        "ip -4 address flush dev eth0; ip link add lan type bridge; ip link set eth0 master lan; ip link set lan up",
+    )?;
+    sh(&node, &format!("ip address add {address}/24 dev lan; ip route add default dev vpn"))?;
+    node.spawn()?;
+    eventually("it serves at the same address", TIMEOUT, || has(&address))
 }
 
 #[test]
@@ -73,10 +105,14 @@ fn machine_whose_link_is_down_takes_neither_a_virtual_address_nor_that_of_anothe
     })?;
 
     node.kill()?;
-    sh(&node, "ip -4 address flush dev eth0")?;
+    // After a power cut, another network may be up first.
+    sh(&node, "ip -4 address flush dev eth0; ip route add default via 198.51.100.1")?;
     node.spawn()?;
     eventually("it waits", TIMEOUT, || {
-        contains(&node.process.as_ref().context("not started")?.tail(), "eth0, which had the last one, has none")
+        contains(
+            &node.process.as_ref().context("not started")?.tail(),
+            "eth0, the interface of this machine's address, has none",
+        )
     })?;
     sh(&node, &format!("ip address add {address}/24 dev eth0"))?;
     eventually("it has its former address", TIMEOUT, || {

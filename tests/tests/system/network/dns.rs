@@ -155,6 +155,12 @@ fn names_that_coredns_custom_protects_go_over_tls_or_fail() -> Result<()> {
         anyhow::Ok(output.stdout + &output.stderr)
     };
 
+    configure(&forward("dns.example"))?;
+    resolves(&master, "far.example", "192.0.2.10")?;
+    configure(forward("dns.example").trim_end_matches('}'))?;
+    eventually("a typing error fails the check", TIMEOUT, || contains(&status()?, "its last valid text is used"))?;
+    resolves(&master, "uncached.example", "192.0.2.10")?;
+
     for closed in [forward("other.example"), "acl {\nblock net 10.42.9.0/24\n}".to_owned()] {
         configure(&forward("dns.example"))?;
         resolves(&master, "far.example", "192.0.2.10")?;

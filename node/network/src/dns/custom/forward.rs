@@ -166,7 +166,6 @@ impl Forward {
         }
         let from = zones(&[from])?;
         let target = if is_tls { tls_target(to, options, &others, context)? } else { target(to, options, context)? };
-        context.uses_tls |= is_tls && !context.zones.is_empty();
         Ok(Forward { from, except, target })
     }
 

@@ -192,7 +192,7 @@ fn invalid_corefile_directives_are_reported_and_the_valid_ones_take_effect() {
         b.override, line 2: the directive is ignored: expected `rewrite [continue|stop] name [exact|prefix|suffix|substring|regex] FROM TO [answer auto]`
         b.override, line 3: the option "expire 10s" is not supported and has no effect
         b.override, line 4: template is ignored: "if .Name" is not one of .Name, .Zone, .Type, .Class, .Group.NAME and `index .Match N`
-        c.server, line 2: a '{' is not closed; put a space before and after each brace. The whole key is ignored
+        c.server, line 2: a '{' is not closed; put a space before and after each brace. Nodes keep the key's last valid text, or else ignore it
         Corefile, line 1: the key is ignored: its name must end in .server or .override, or a directive must name it as a file
     "#]]
     .assert_eq(&lines);
@@ -339,5 +339,24 @@ proptest! {
             prop_assert!(!find(&custom, name, RecordType::A).is_empty());
         }
         prop_assert_eq!(find(&custom, "good", RecordType::A), "NoError 192.0.2.1");
+    }
+}
+
+#[test]
+fn key_that_does_not_parse_keeps_its_last_valid_text_unless_it_newly_asks_for_protection() {
+    const PLAIN: &str = "corp.example {\n forward . 192.0.2.1\n}";
+    const TLS: &str = "corp.example {\n forward . tls://192.0.2.1\n}";
+    let cut = |text: &str| text.trim_end_matches('}').to_owned();
+    for (former, edited, keeps) in [
+        (Some(PLAIN.to_owned()), cut(PLAIN), true),
+        (Some(TLS.to_owned()), cut(TLS), true),
+        (Some(TLS.to_owned()), PLAIN.to_owned(), false),
+        (Some(PLAIN.to_owned()), cut(TLS), false),
+        (Some(cut(TLS)), cut(TLS), false),
+        (None, cut(TLS), false),
+    ] {
+        let files = |text: Option<String>| Files::from_iter(text.map(|text| ("corp.server".to_owned(), text)));
+        let kept = kept_keys(&files(Some(edited.clone())), &files(former.clone()));
+        assert_eq!(!kept.is_empty(), keeps, "from {former:?} to {edited:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the LoadBalancer Services that would lose nodes once the labels of k3s take effect.
+//! Finds the LoadBalancer Services whose nodes change once `lbpool` counts without `enablelb`, and in its second form.
 
 use anyhow::Result;
 use api_machinery::ObjectExt;
@@ -26,14 +26,14 @@ fn labels(object: &Value) -> Labels {
     serde_json::from_value(object["metadata"]["labels"].clone()).unwrap_or_default()
 }
 
-pub async fn that_lose_nodes(client: &Client) -> Result<Vec<String>> {
+pub async fn that_change_nodes(client: &Client) -> Result<Vec<String>> {
     let mut nodes = Vec::new();
     each(client, "/api/v1/nodes", |node| nodes.push(Node::of(node))).await?;
-    matching(client, "/api/v1/services", |service| loses_nodes(service, &nodes)).await
+    matching(client, "/api/v1/services", |service| changes_nodes(service, &nodes)).await
 }
 
-/// Returns whether Xebec serves the Service at the address of a node that k3s' labels leave out.
-fn loses_nodes(service: &Value, nodes: &[Node]) -> bool {
+/// Returns whether Xebec serves the Service at other nodes' addresses than version 0.7 does.
+fn changes_nodes(service: &Value, nodes: &[Node]) -> bool {
     let mut conditions = service.list(&["status", "conditions"]).iter();
     if !conditions
         .any(|condition| condition["type"] == "xebec.io/LoadBalancer" && condition["reason"] == "NodeAddresses")
@@ -43,11 +43,12 @@ fn loses_nodes(service: &Value, nodes: &[Node]) -> bool {
     let is_on = nodes.iter().any(|node| k3s_load_balancer::turns_selection_on(&node.labels));
     let selector = k3s_load_balancer::selector(is_on, &labels(service));
     let requested = service.text(&["spec", "loadBalancerIP"]);
-    let serves = |node: &Node| {
+    let is_eligible = |node: &Node| {
         !node.labels.contains_key(EXCLUDED)
             && (requested.is_empty() || node.addresses.iter().any(|own| own == requested))
     };
-    nodes.iter().any(|node| serves(node) && !has_labels(&selector, &node.labels))
+    let served = |node: &Node| !is_on || has_labels(&selector, &node.labels);
+    nodes.iter().any(|node| is_eligible(node) && served(node) != k3s_load_balancer::serves(&selector, &node.labels))
 }
 
 #[cfg(test)]
@@ -60,25 +61,26 @@ mod tests {
     const POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
 
     #[test]
-    fn only_a_service_that_a_node_would_stop_serving_is_an_obstacle() {
-        let (none, on) = (json!({}), json!({ENABLED: "true"}));
+    fn only_a_service_that_would_lose_or_gain_a_node_is_an_obstacle() {
+        let [none, on, in_a] = [json!({}), json!({ENABLED: "true"}), json!({POOL: "a"})];
+        let also_in_a = json!({ENABLED: "true", "lbpool.svccontroller.k3s.cattle.io/a": "true"});
         for (first, second, pool, requested, reason, expected) in [
-            (&on, &none, "", "", "NodeAddresses", true),
-            (&on, &on, "", "", "NodeAddresses", false),
-            (&on, &on, "a", "", "NodeAddresses", true),
-            (&json!({POOL: "a"}), &none, "a", "", "NodeAddresses", false),
-            (&on, &json!({EXCLUDED: ""}), "", "", "NodeAddresses", false),
-            (&json!({EXCLUDED: "", ENABLED: "false"}), &none, "", "", "NodeAddresses", true),
-            (&on, &none, "", "192.0.2.1", "NodeAddresses", false),
-            (&on, &none, "", "192.0.2.2", "NodeAddresses", true),
-            (&on, &none, "", "", "PoolAddress", false),
+            (&on, &none, "", "", "NodeAddresses", false),
+            (&on, &on, "a", "", "NodeAddresses", false),
+            (&in_a, &none, "a", "", "NodeAddresses", true),
+            (&in_a, &in_a, "a", "", "NodeAddresses", false),
+            (&on, &also_in_a, "a", "", "NodeAddresses", true),
+            (&in_a, &json!({EXCLUDED: ""}), "a", "", "NodeAddresses", false),
+            (&in_a, &none, "a", "192.0.2.1", "NodeAddresses", false),
+            (&in_a, &none, "a", "192.0.2.2", "NodeAddresses", true),
+            (&in_a, &none, "a", "", "PoolAddress", false),
         ] {
             let nodes = [(first, "192.0.2.1"), (second, "192.0.2.2")].map(|(labels, address)| {
                 Node::of(&json!({"metadata": {"labels": labels}, "status": {"addresses": [{"address": address}]}}))
             });
             let service = json!({"metadata": {"labels": {POOL: pool}}, "spec": {"loadBalancerIP": requested},
                 "status": {"conditions": [{"type": "xebec.io/LoadBalancer", "reason": reason}]}});
-            assert_eq!(loses_nodes(&service, &nodes), expected, "{service} on {first} and {second}");
+            assert_eq!(changes_nodes(&service, &nodes), expected, "{service} on {first} and {second}");
         }
     }
 }
