@@ -32,7 +32,7 @@ pub struct NetworkArgs {
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size_ipv6: Option<u8>,
     /// How pods reach other nodes: `auto` uses routes where they work and VXLAN elsewhere, `wireguard` encrypts, `none` leaves the
-    /// pod network to another CNI provider; all but `vxlan` are beta [default: vxlan in a new cluster].
+    /// pod network to another CNI provider; all but `vxlan` are beta [default: the one that the cluster was created with, or vxlan in a new cluster].
     #[arg(long, value_name = "NAME", value_parser = ["auto", "routes", "vxlan", "wireguard", "none"])]
     network_backend: Option<String>,
     /// Do not run the service proxy on any node, because something else implements Services.
@@ -219,6 +219,7 @@ mod tests {
         let start =
             |flags: &[&str]| Flags::parse_from([&["server", &data_dir], flags].concat()).server.expected_settings();
         assert!(!start(&[]).unwrap().prefers_ipv6());
+        assert_eq!(start(&[]).unwrap().backend, cluster_settings::NetworkBackend::Vxlan);
         assert!(start(&["--node-ip=fd01::1"]).unwrap().prefers_ipv6());
         let chosen = start(&["--cluster-cidr=10.9.0.0/16", "--disable=coredns"]).unwrap();
         assert_eq!(chosen.cluster_cidrs[0].to_string(), "10.9.0.0/16");

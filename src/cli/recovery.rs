@@ -107,7 +107,7 @@ impl PurposeArgs {
 
 #[derive(Args, Debug, Clone)]
 pub struct SettingsArgs {
-    /// Change a setting. It has the name and the syntax of its flag of `xebec server`. May be repeated.
+    /// Change a setting. It has the name and the syntax of its flag of `xebec server`; `vxlan-filter` has no flag, and is true or false. May be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
     pub set: Vec<(String, String)>,
     /// Return a setting to its default. May be repeated.

@@ -5,19 +5,23 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::values::{cidrs, dns};
-use crate::{CLUSTER_CIDR, ClusterSettings, Invalid, NODE_MASKS, POD_RANGE_SETTINGS, Values, joined, nth, refuse};
+use crate::{
+    CLUSTER_CIDR, ClusterSettings, Invalid, NETWORK_BACKEND, NODE_MASKS, POD_RANGE_SETTINGS, Values, joined, nth,
+    refuse,
+};
 
 /// The flags of the cluster's address ranges, each with its defaults for IPv4 and IPv6, which are those of k3s.
 const RANGES: [(&str, [&str; 2]); 2] =
     [("cluster-cidr", ["10.42.0.0/16", "fd00:42::/56"]), ("service-cidr", ["10.43.0.0/16", "fd00:43::/112"])];
 
 /// The cluster settings that can be changed freely while the cluster is running.
-const CHANGEABLE: [&str; 10] = [
+const CHANGEABLE: [&str; 11] = [
     "api-vip",
     crate::EMBEDDED_REGISTRY,
     crate::CRON_TIME_ZONE,
     crate::FEATURE_GATES,
-    "network-backend",
+    NETWORK_BACKEND,
+    crate::VXLAN_FILTER,
     "disable-kube-proxy",
     "disable-network-policy",
     "disable",
@@ -53,6 +57,9 @@ impl ClusterSettings {
         for flag in CHANGEABLE {
             if flags.get(flag) != before.get(flag) {
                 values.remove(flag);
+                if flag == NETWORK_BACKEND {
+                    values.insert(flag.into(), self.default_backend.name());
+                }
                 values.extend(flags.get(flag).map(|value| (flag.into(), value.clone())));
             }
         }

@@ -32,6 +32,10 @@ pub const FEATURE_GATES: &str = "feature-gates";
 pub const CLUSTER_CIDR: &str = "cluster-cidr";
 /// The name of the setting that chooses how packets reach the pods of other nodes.
 pub const NETWORK_BACKEND: &str = "network-backend";
+/// The name under which [`ClusterSettings::default_backend`] is stored. It is no setting of the operator's.
+const DEFAULT_BACKEND: &str = "default-network-backend";
+/// The name of the setting [`ClusterSettings::vxlan_filter`], which has no flag.
+pub const VXLAN_FILTER: &str = "vxlan-filter";
 /// The name of the setting that makes nodes share their images. Its flag counts only in a new cluster.
 pub const EMBEDDED_REGISTRY: &str = "embedded-registry";
 const NODE_MASKS: [&str; 2] = ["node-cidr-mask-size-ipv4", "node-cidr-mask-size-ipv6"];
@@ -72,6 +76,11 @@ pub struct ClusterSettings {
     pub node_cidr_mask_ipv4: u8,
     pub node_cidr_mask_ipv6: u8,
     pub backend: NetworkBackend,
+    /// The backend to which the cluster returns when the setting or its flag is removed.
+    pub default_backend: NetworkBackend,
+    /// Whether nodes take VXLAN packets only from each other. It is `None`, and they do not, until the owner of a cluster from before
+    /// version 0.8 has decided.
+    pub vxlan_filter: Option<bool>,
     pub service_proxy: bool,
     pub network_policy: bool,
     pub dns: bool,
@@ -91,6 +100,15 @@ pub struct ClusterSettings {
 impl ClusterSettings {
     pub fn features(&self) -> Features {
         self.feature_gates.features(self.kubernetes_version)
+    }
+
+    /// Records the current backend as the one that the cluster was created with. `none` is never a default, because the removal of a flag
+    /// must not remove the pod network.
+    pub fn record_first_backend(&mut self) {
+        self.default_backend = match self.backend {
+            NetworkBackend::None => NetworkBackend::Vxlan,
+            backend => backend,
+        };
     }
 
     /// Returns whether the cluster's primary IP family is IPv6.

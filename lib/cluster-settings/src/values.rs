@@ -7,8 +7,8 @@ use features::{KubernetesVersion, Switch};
 use ipnet::IpNet;
 
 use crate::{
-    CRON_TIME_ZONE, ClusterSettings, EMBEDDED_REGISTRY, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND,
-    NetworkBackend, Values, joined, refuse,
+    CRON_TIME_ZONE, ClusterSettings, DEFAULT_BACKEND, EMBEDDED_REGISTRY, FEATURE_GATES, Invalid, KUBERNETES_VERSION,
+    NETWORK_BACKEND, NetworkBackend, VXLAN_FILTER, Values, joined, refuse,
 };
 
 const BACKENDS: [(&str, NetworkBackend); 5] = [
@@ -19,7 +19,7 @@ const BACKENDS: [(&str, NetworkBackend); 5] = [
     ("none", NetworkBackend::None),
 ];
 
-const DEFAULTS: [(&str, &str); 13] = [
+const DEFAULTS: [(&str, &str); 15] = [
     (KUBERNETES_VERSION, ""),
     (FEATURE_GATES, ""),
     ("api-vip", ""),
@@ -27,6 +27,8 @@ const DEFAULTS: [(&str, &str); 13] = [
     ("node-cidr-mask-size-ipv4", "24"),
     ("node-cidr-mask-size-ipv6", "64"),
     (NETWORK_BACKEND, "auto"),
+    (DEFAULT_BACKEND, "auto"),
+    (VXLAN_FILTER, ""),
     ("disable-kube-proxy", "false"),
     ("disable-network-policy", "false"),
     ("disable", ""),
@@ -34,6 +36,12 @@ const DEFAULTS: [(&str, &str); 13] = [
     ("service-node-port-range", "30000-32767"),
     ("load-balancer-pool", ""),
 ];
+
+impl NetworkBackend {
+    pub(crate) fn name(self) -> String {
+        joined(BACKENDS.iter().filter(|row| row.1 == self).map(|row| row.0))
+    }
+}
 
 fn text<'a>(values: &'a Values, flag: &str) -> &'a str {
     let default = DEFAULTS.iter().find(|(name, _)| *name == flag);
@@ -130,6 +138,11 @@ impl TryFrom<Values> for ClusterSettings {
             node_cidr_mask_ipv4: mask("node-cidr-mask-size-ipv4")?,
             node_cidr_mask_ipv6: mask("node-cidr-mask-size-ipv6")?,
             backend: one(values, NETWORK_BACKEND, &backends, backend)?,
+            default_backend: one(values, DEFAULT_BACKEND, &backends, backend)?,
+            vxlan_filter: match text(values, VXLAN_FILTER) {
+                "" => None,
+                _ => Some(is_set(VXLAN_FILTER)?),
+            },
             service_proxy: !is_set("disable-kube-proxy")?,
             network_policy: !is_set("disable-network-policy")?,
             dns: runs("coredns"),
@@ -157,13 +170,13 @@ impl ClusterSettings {
         let mut all = Values::from(DEFAULTS.map(|(flag, value)| (flag.into(), value.into())));
         all.extend(Values::from(self.clone()));
         all.insert(KUBERNETES_VERSION.into(), self.kubernetes_version.into());
+        all.remove(DEFAULT_BACKEND);
         all
     }
 }
 
 impl From<ClusterSettings> for Values {
     fn from(all: ClusterSettings) -> Self {
-        let backend = BACKENDS.iter().filter(|row| row.1 == all.backend);
         let parts = [("coredns", all.dns), ("servicelb", all.service_lb)];
         let disabled = parts.iter().filter(|part| !part.1);
         let version = Some(all.kubernetes_version).filter(|one| *one != KubernetesVersion::IMPLIED);
@@ -177,7 +190,9 @@ impl From<ClusterSettings> for Values {
             ("cluster-domain", all.cluster_domain),
             ("node-cidr-mask-size-ipv4", all.node_cidr_mask_ipv4.to_string()),
             ("node-cidr-mask-size-ipv6", all.node_cidr_mask_ipv6.to_string()),
-            (NETWORK_BACKEND, joined(backend.map(|row| row.0))),
+            (NETWORK_BACKEND, all.backend.name()),
+            (DEFAULT_BACKEND, all.default_backend.name()),
+            (VXLAN_FILTER, joined(all.vxlan_filter)),
             ("disable-kube-proxy", (!all.service_proxy).to_string()),
             ("disable-network-policy", (!all.network_policy).to_string()),
             ("disable", joined(disabled.map(|part| part.0))),

@@ -69,7 +69,7 @@ fn fill(new: &Path, old_revision: i64, copy: impl FnOnce(&mut Put<'_>) -> Result
             anyhow::Ok(loader.change(EventKind::Put, kv)?)
         };
         put(ring)?;
-        settings::save(&copy(&mut put)?, new)?;
+        settings::save(&ClusterSettings { vxlan_filter: Some(true), ..copy(&mut put)? }, new)?;
         loader.compacted(revision);
         Ok(())
     })

@@ -7,6 +7,7 @@ mod error;
 pub(crate) mod last_start;
 mod occupied;
 mod record;
+mod vxlan_filter;
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -48,10 +49,11 @@ pub fn expected(options: &Options) -> Result<ClusterSettings> {
     let Some(saved) = read(&options.data_dir.join("server"))? else {
         let version = flags.entry(KUBERNETES_VERSION.into());
         version.or_insert_with(|| KubernetesVersion::NEWEST.into());
+        flags.entry(NETWORK_BACKEND.into()).or_insert_with(|| "vxlan".to_owned());
         return match ClusterSettings::new(&flags, options.suggests_ipv6) {
             // The cluster's ranges are not known yet, and the defaults say nothing about them.
             Err(_) if options.join.is_some() || options.token.is_some() => {
-                flags.retain(|flag, _| flag == KUBERNETES_VERSION);
+                flags.retain(|flag, _| flag == KUBERNETES_VERSION || flag == NETWORK_BACKEND);
                 Ok(ClusterSettings::new(&flags, options.suggests_ipv6)?)
             }
             settings => Ok(settings?),
@@ -103,9 +105,12 @@ pub async fn decide(store: &Store, options: &Options, name: &str, mut saved: Clu
     let has_file = read(&server)?.is_some();
     if !has_file && is_of_an_older_master(store).await? {
         saved.kubernetes_version = KubernetesVersion::IMPLIED;
-    } else if !has_file && !options.settings.contains_key(NETWORK_BACKEND) {
-        // Only for a new cluster: an absent setting means `auto`.
-        saved.backend = NetworkBackend::Vxlan;
+        if !options.settings.contains_key(NETWORK_BACKEND) {
+            saved.backend = NetworkBackend::Auto;
+        }
+    } else if !has_file {
+        saved.record_first_backend();
+        saved.vxlan_filter = Some(true);
     }
     let start = Start {
         name,
@@ -115,6 +120,7 @@ pub async fn decide(store: &Store, options: &Options, name: &str, mut saved: Clu
     };
     let occupied = Occupied::read(store, &saved, start.flags).await?;
     let apply_flags = |record: &mut Record| {
+        record.recall_first_backend();
         let before = record.settings.clone();
         record.start(&start, Timestamp::now())?;
         if record.settings != before {

@@ -13,7 +13,8 @@ const COMPONENTS: [&str; 2] = ["coredns", "servicelb"];
 
 /// Returns the `former` configuration, in which each flag that the `failed` one has changed has the value that was `in_effect` before.
 pub fn reverted(former: &Entries, failed: &Entries, in_effect: &ClusterSettings) -> Entries {
-    let defaults = ClusterSettings::new(&Values::new(), false).expect("the defaults are valid").all_values();
+    let defaults = ClusterSettings::new(&Values::new(), false).expect("the defaults are valid");
+    let defaults = ClusterSettings { backend: in_effect.default_backend, ..defaults }.all_values();
     let mut entries = former.clone();
     for (name, value) in ClusterSettings::changeable(&in_effect.all_values()) {
         let given = items(former.get(&name));
@@ -75,6 +76,17 @@ mod tests {
         ] {
             let entries = reverted(former.as_object().unwrap(), failed.as_object().unwrap(), &in_effect);
             assert_eq!(json!(entries), expected, "{former}, {failed}");
+        }
+    }
+
+    #[test]
+    fn backend_gets_a_flag_only_if_it_is_not_the_clusters_default() {
+        let failed = json!({"network-backend": "routes"});
+        for (backend, expected) in [("vxlan", json!({})), ("auto", json!({"network-backend": "auto"}))] {
+            let mut in_effect =
+                ClusterSettings::new(&[("network-backend".into(), backend.into())].into(), false).unwrap();
+            in_effect.default_backend = cluster_settings::NetworkBackend::Vxlan;
+            assert_eq!(json!(reverted(&Entries::new(), failed.as_object().unwrap(), &in_effect)), expected);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use api_machinery::Status;
 use api_server::{Extension, ExtensionRequest};
-use cluster_settings::ClusterSettings;
+use cluster_settings::{ClusterSettings, VXLAN_FILTER};
 use dyn_async::dyn_async;
 use http::Method;
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::{Result, SettingsError};
-use super::{Change, Current, Occupied, Record, Setting, check_gates, update};
+use super::{Change, Current, Occupied, Record, Setting, check_gates, update, vxlan_filter};
 use crate::member::{first_listening, socket_address};
 
 pub const PATH: &str = "/xebec/settings";
@@ -71,9 +71,16 @@ impl Api {
         let change: Change = serde_json::from_slice(body).map_err(SettingsError::MalformedRequest)?;
         let current = self.current.borrow().clone();
         let occupied = Occupied::read(&self.store, &current, &change.set).await?;
+        let mut obstacles = Vec::new();
+        if change.set.get(VXLAN_FILTER).is_some_and(|value| value == "true") {
+            obstacles = vxlan_filter::obstacles(&self.store).await?;
+        }
         self.update(|record| {
             let before = record.settings.clone();
             record.change(&change, user, Timestamp::now())?;
+            if before.vxlan_filter != Some(true) && !obstacles.is_empty() {
+                return Err(SettingsError::FilterCutsOff(obstacles.clone()));
+            }
             occupied.check(&before, &record.settings)?;
             let masters = crate::kubernetes_version::members(&self.store);
             check_gates(&before, record, &masters)?;

@@ -33,6 +33,8 @@ pub enum SettingsError {
         port = cluster_settings::ports::WIREGUARD
     )]
     WireGuardPortInUse(String),
+    #[error("vxlan-filter: nothing was changed, because it could cut off nodes:\n  {}", .0.join("\n  "))]
+    FilterCutsOff(Vec<String>),
     #[error("api-vip: this master could not hold it: {0}")]
     UnusableVip(Box<dyn std::error::Error + Send + Sync>),
     #[error("api-vip: {0} is the address of a master: choose an unused address of its subnet")]

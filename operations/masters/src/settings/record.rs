@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_settings::{
     CLUSTER_CIDR, ClusterSettings, EMBEDDED_REGISTRY, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND,
-    POD_RANGE_SETTINGS, Values, joined,
+    NetworkBackend, POD_RANGE_SETTINGS, VXLAN_FILTER, Values, joined,
 };
 use features::{KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
@@ -118,6 +118,13 @@ impl Record {
         }
     }
 
+    /// Records the backend that the cluster was created with, if an earlier version has not and nobody has changed it since.
+    pub(super) fn recall_first_backend(&mut self) {
+        if self.settings.default_backend == NetworkBackend::Auto && !self.origins.contains_key(NETWORK_BACKEND) {
+            self.settings.record_first_backend();
+        }
+    }
+
     /// Updates the cluster's settings when a master starts, from the flags that an operator has added, changed or removed since that
     /// master's last start.
     pub fn start(&mut self, start: &Start<'_>, now: Timestamp) -> Result<(), Invalid> {
@@ -190,6 +197,9 @@ impl Record {
         let settings = self.settings.with_flags(&change.set, &removed.collect())?;
         if settings.service_cidrs != self.settings.service_cidrs {
             return Err(ChangeError::NewFamily);
+        }
+        if settings.vxlan_filter.is_none() && self.settings.vxlan_filter.is_some() {
+            return Err(ChangeError::NeedsValue(VXLAN_FILTER.to_owned()));
         }
         self.settings = settings;
         if change.set.contains_key(DISABLE) || change.unset.contains(DISABLE) {
@@ -269,7 +279,9 @@ impl Record {
                 None if !changeable.contains_key(&name) || POD_RANGE_SETTINGS.contains(&name.as_str()) => {
                     "creation of the cluster".to_owned()
                 }
-                None if agreeing.is_empty() && name == NETWORK_BACKEND => "creation of the cluster".to_owned(),
+                None if agreeing.is_empty() && [NETWORK_BACKEND, VXLAN_FILTER].contains(&name.as_str()) => {
+                    "creation of the cluster".to_owned()
+                }
                 None if agreeing.is_empty() => "flags of a former master".to_owned(),
                 None => format!("flags of {}", joined(agreeing.keys())),
             };

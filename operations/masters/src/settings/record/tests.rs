@@ -57,6 +57,45 @@ fn master_start_changes_a_cluster_setting_only_if_the_operator_changed_its_flag(
 }
 
 #[test]
+fn removed_backend_returns_to_the_one_that_the_cluster_was_created_with() {
+    for (created, expected) in [("vxlan", "vxlan"), ("auto", "auto"), ("wireguard", "wireguard"), ("none", "vxlan")] {
+        for by_command in [false, true] {
+            let mut record = cluster(&format!("network-backend={created}"));
+            record.recall_first_backend();
+            assert_eq!(record.values()[NETWORK_BACKEND], created);
+            start(&mut record, &ran(""), ROUTES);
+            record = serde_json::from_value(serde_json::to_value(record).unwrap()).unwrap();
+            record.recall_first_backend();
+            if by_command {
+                let change = Change { unset: [NETWORK_BACKEND.to_owned()].into(), ..Change::default() };
+                record.change(&change, "admin", NOW).unwrap();
+            } else {
+                start(&mut record, &ran(ROUTES), "");
+            }
+            assert_eq!(record.values()[NETWORK_BACKEND], expected, "{created}");
+        }
+    }
+}
+
+#[test]
+fn backend_that_an_earlier_version_has_changed_is_not_taken_for_the_first() {
+    let mut record = cluster("");
+    start(&mut record, &ran(""), ROUTES);
+    record.recall_first_backend();
+    start(&mut record, &ran(ROUTES), "");
+    assert_eq!(record.settings, cluster("").settings);
+}
+
+#[test]
+fn vxlan_filter_is_turned_off_only_by_a_value() {
+    let mut record = cluster("vxlan-filter=true");
+    let unset = Change { unset: [VXLAN_FILTER.to_owned()].into(), ..Change::default() };
+    assert!(matches!(record.change(&unset, "admin", NOW), Err(ChangeError::NeedsValue(_))));
+    record.change(&Change { set: values("vxlan-filter=false"), ..Change::default() }, "admin", NOW).unwrap();
+    assert_eq!(record.settings.vxlan_filter, Some(false));
+}
+
+#[test]
 fn local_storage_stays_disabled_until_the_flag_is_removed() {
     let mut record = cluster("");
     for (last, flags, expected) in [
