@@ -113,7 +113,9 @@ pub fn check_kernel() -> Vec<PreflightFailure> {
         Ok(modules) => found.extend(modules.into_iter().map(|module| {
             let fix = format!("modprobe {module} (Ubuntu has some modules in linux-modules-extra)");
             match module {
-                "vxlan" => PreflightFailure::warning("without vxlan, pods cannot reach nodes behind a router", fix),
+                "vxlan" => {
+                    PreflightFailure::warning("without vxlan, pods reach no other node with the default backend", fix)
+                }
                 _ => PreflightFailure::fatal(format!("the kernel module {module} is missing"), fix),
             }
         })),

@@ -178,6 +178,8 @@ pub struct AgentConfig {
     pub service_cidrs: Vec<IpNet>,
     /// How packets reach the pods of other nodes.
     pub backend: Backend,
+    /// Whether to take VXLAN packets only from the cluster's nodes.
+    pub vxlan_filter: bool,
     /// Whether to run the service proxy.
     pub service_proxy: bool,
     /// Whether to enforce NetworkPolicies.
@@ -262,6 +264,7 @@ impl AgentConfig {
             backend: Backend::default(),
             service_proxy: true,
             network_policy: true,
+            vxlan_filter: false,
             embedded_registry: false,
             dns: true,
             load_balancer: true,

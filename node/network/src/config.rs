@@ -115,6 +115,8 @@ pub struct Config {
     pub resolv_conf: Option<PathBuf>,
     /// How packets reach the pods of other nodes.
     pub backend: Backend,
+    /// Whether to take VXLAN packets only from the cluster's nodes.
+    pub vxlan_filter: bool,
     /// Whether the agent sets up the pod bridge and the CNI configuration. It does not with an external container runtime or with
     /// [`Backend::None`], because those bring their own pod network.
     pub pod_network: bool,

@@ -24,6 +24,8 @@ pub struct Preflight {
     pub interface: Option<String>,
     /// Whether the agent runs the container runtime itself, and therefore also sets up the pod network.
     pub has_own_runtime: bool,
+    /// Whether no node has run on this machine yet.
+    pub is_new: bool,
 }
 
 /// A problem that the network's preflight check has found.
@@ -39,6 +41,7 @@ pub struct PreflightProblem {
 impl Preflight {
     /// Checks whether the node's network would work, without changing the machine. Without root, no rules are tried.
     pub async fn run(self) -> Vec<PreflightProblem> {
+        let is_new = self.is_new;
         let config = self.config();
         let observed = async { Observed::read(&connect()?).await };
         let observed = observed.await.unwrap_or_default();
@@ -49,20 +52,8 @@ impl Preflight {
         let interface =
             config.interface.clone().filter(|name| config.backend != Backend::None && observed.named(name).is_none());
         let mut fatal = in_new_namespace(|| try_parts(config)).unwrap_or_default();
-        // A cluster of one machine needs no tunnel.
-        let without_vxlan = fatal.extract_if(.., |error| matches!(error, NetworkError::NoModule("vxlan"))).next();
         fatal.extend(interface.map(NetworkError::NoInterface));
-        let problem = |is_fatal| {
-            move |error: NetworkError| PreflightProblem {
-                is_fatal,
-                cause: error.to_string(),
-                fix: fix(&error).unwrap_or_else(|| RULES_FIX.to_owned()),
-            }
-        };
-        let warnings = overlap.into_iter().chain(without_vxlan).map(problem(false));
-        let mut problems: Vec<_> = fatal.into_iter().map(problem(true)).chain(warnings).collect();
-        problems.dedup_by(|a, b| a.cause == b.cause);
-        problems
+        problems(fatal, overlap, is_new)
     }
 
     fn config(self) -> Config {
@@ -83,6 +74,23 @@ impl Preflight {
     }
 }
 
+fn problems(mut fatal: Vec<NetworkError>, warning: Option<NetworkError>, is_new: bool) -> Vec<PreflightProblem> {
+    // A cluster's only machine works without the tunnel, and one that runs so must remain able to change its flags.
+    let without_vxlan =
+        fatal.extract_if(.., |error| !is_new && matches!(error, NetworkError::NoModule("vxlan"))).next();
+    let problem = |is_fatal| {
+        move |error: NetworkError| PreflightProblem {
+            is_fatal,
+            cause: error.to_string(),
+            fix: fix(&error).unwrap_or_else(|| RULES_FIX.to_owned()),
+        }
+    };
+    let warnings = warning.into_iter().chain(without_vxlan).map(problem(false));
+    let mut problems: Vec<_> = fatal.into_iter().map(problem(true)).chain(warnings).collect();
+    problems.dedup_by(|a, b| a.cause == b.cause);
+    problems
+}
+
 async fn try_parts(config: Config) -> Vec<NetworkError> {
     let mut outcomes = vec![routes::check_support(&(&config).into()).await, proxy::check_support(&config).await];
     if config.pod_network {
@@ -92,4 +100,16 @@ async fn try_parts(config: Config) -> Vec<NetworkError> {
         outcomes.push(policy::check_support(&config).await);
     }
     outcomes.into_iter().filter_map(Result::err).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kernel_without_vxlan_is_fatal_for_a_new_node() {
+        for is_new in [true, false] {
+            assert_eq!(problems(vec![NetworkError::NoModule("vxlan")], None, is_new)[0].is_fatal, is_new);
+        }
+    }
 }

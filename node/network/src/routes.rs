@@ -5,7 +5,7 @@
 //! | `nodes` | reads what the network needs from Node objects |
 //! | `plan` | computes the candidate paths to each node, and the routes for the chosen paths; no I/O |
 //! | `conflicts` | detects addresses that are used twice; no I/O |
-//! | `rules` | builds the nftables rules that clamp the TCP MSS and keep pods from injecting packets into the tunnel; no I/O |
+//! | `rules` | builds the nftables rules that clamp the TCP MSS, and that decide what enters the tunnel and where it leaves; no I/O |
 //! | `survey` | decides from the results of probes which path to a node works, and with which MTU; no I/O |
 //! | `probe` | sends and answers the probe packets that test the paths |
 //! | `kernel`, `vxlan`, `wireguard`, `device` | read the kernel's routes and tunnel devices, and correct those that differ |
@@ -59,12 +59,18 @@ pub(crate) struct RoutesConfig {
     pub(crate) cluster_cidrs: Vec<IpNet>,
     pub(crate) service_cidrs: Vec<IpNet>,
     pub(crate) backend: Backend,
+    pub(crate) vxlan_filter: bool,
     pub(crate) interface: Option<String>,
 }
 
 impl RoutesConfig {
     fn may_use_vxlan(&self) -> bool {
         matches!(self.backend, Backend::Auto | Backend::Vxlan)
+    }
+
+    /// Returns the interface that VXLAN's clear text must not leave.
+    fn vxlan_interface(&self) -> Option<&str> {
+        self.interface.as_deref().filter(|_| self.may_use_vxlan())
     }
 }
 
@@ -76,6 +82,7 @@ impl From<&Config> for RoutesConfig {
             cluster_cidrs: config.cluster_cidrs.clone(),
             service_cidrs: config.service_cidrs.clone(),
             backend: config.backend,
+            vxlan_filter: config.vxlan_filter,
             interface: config.interface.clone(),
         }
     }
@@ -120,10 +127,11 @@ pub(crate) async fn run(
                 .unreachable
                 .as_ref()
                 .map(|error| (error.to_string(), fix(error).unwrap_or_else(|| PEERS_FIX.to_owned())));
-            outputs.peers.fail_each(unreachable.into_iter().chain(publish::broken_paths(&plan.peers, &paths)));
+            outputs.peers.fail_each(unreachable.into_iter().chain(publish::broken_paths(config, &plan.peers, &paths)));
             let is_retried = !done || plan.unreachable.is_some();
             let mut published = reconciler.published.clone();
-            published.broken = publish::degradation(plan, &paths);
+            published.broken = publish::degradation(config, plan, &paths);
+            published.describe_vxlan(config, &plan.peers, &paths);
             let is_silent = |peer: &&plan::Peer| {
                 let state = paths.get(&peer.name).map(|finding| finding.state);
                 peer.candidates.is_empty() || matches!(state, Some(State::Silent | State::Broken))
@@ -152,7 +160,7 @@ pub(crate) async fn run(
     };
     tokio::select! {
         never = rounds => never,
-        failed = probe::run(probed, &findings, &saved_paths, outputs.probe_pods.clone()) => failed,
+        failed = probe::run(config, probed, &findings, &saved_paths, outputs.probe_pods.clone()) => failed,
     }
 }
 

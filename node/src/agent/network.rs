@@ -60,6 +60,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
             cluster_dns: config.cluster_dns.clone(),
             resolv_conf: config.resolv_conf.clone(),
             backend: config.backend,
+            vxlan_filter: config.vxlan_filter,
             service_proxy: config.service_proxy,
             network_policy: config.network_policy,
             dns: config.dns,

@@ -15,6 +15,7 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     config.cluster_dns.clone_from(&settings.cluster_dns);
     config.cluster_domain.clone_from(&settings.cluster_domain);
     config.backend = settings.backend.into();
+    config.vxlan_filter = settings.vxlan_filter == Some(true);
     config.service_proxy = settings.service_proxy;
     config.network_policy = settings.network_policy;
     config.dns = settings.dns;

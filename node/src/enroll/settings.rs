@@ -122,6 +122,7 @@ pub(crate) fn needs_restart(in_use: &ClusterSettings, new: &ClusterSettings) -> 
         node_cidr_mask_ipv4: in_use.node_cidr_mask_ipv4,
         node_cidr_mask_ipv6: in_use.node_cidr_mask_ipv6,
         api_vip: in_use.api_vip,
+        default_backend: in_use.default_backend,
         cron_time_zone: in_use.cron_time_zone.clone(),
         ..new.clone()
     };
@@ -144,6 +145,8 @@ mod tests {
             ("node-cidr-mask-size-ipv4", "22", false),
             ("cluster-cidr", "10.64.0.0/14", true),
             ("network-backend", "none", true),
+            ("vxlan-filter", "true", true),
+            ("default-network-backend", "vxlan", false),
             ("disable-network-policy", "true", true),
         ] {
             let new = settings(Values::from([(flag.to_owned(), value.to_owned())]));

@@ -11,6 +11,7 @@ mod output;
 mod redundancy;
 mod rows;
 mod settings;
+mod tunnels;
 mod workloads;
 
 use std::collections::BTreeSet;
@@ -118,6 +119,11 @@ pub async fn show(cluster: &ClusterAccess, output: Output) -> Result<()> {
         workloads::add(&mut status, &client).await;
         let note = status.unless_failed("NetworkPolicies", in_time(dns::note(&client)).await);
         status.notes.extend(note.flatten());
+        let nodes = status.nodes.as_deref().unwrap_or_default();
+        status.notes.extend(tunnels::note(nodes));
+        if let Ok(Some(settings)) = tokio::time::timeout(TIMEOUT, crate::cluster::settings(&client)).await {
+            status.problems.add_all("cluster", tunnels::problem(&settings, nodes).as_slice());
+        }
     }
     match output {
         Output::Text => println!("{}", status.text()),

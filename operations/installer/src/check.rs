@@ -71,7 +71,8 @@ pub struct Options {
 impl Options {
     /// Returns the cluster's settings, or the defaults if they are not known yet.
     fn expected_settings(&self) -> Option<ClusterSettings> {
-        self.settings.clone().or_else(|| ClusterSettings::new(&Values::new(), self.address_search.is_ipv6).ok())
+        let defaults = Values::from([(cluster_settings::NETWORK_BACKEND.to_owned(), "vxlan".to_owned())]);
+        self.settings.clone().or_else(|| ClusterSettings::new(&defaults, self.address_search.is_ipv6).ok())
     }
 
     /// The address at which the store listens for other members, if it does.

@@ -9,7 +9,9 @@ use futures::TryStreamExt;
 use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{
+    InfoBridgePort, InfoData, InfoPortData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
 };
@@ -29,6 +31,14 @@ pub(crate) struct Link {
     /// The index of the bridge to which this device is attached, if any.
     pub(crate) bridge: Option<u32>,
     pub(crate) hairpin: bool,
+    pub(crate) binding: Binding,
+}
+
+/// The device through which a VXLAN device sends, and the address from which it does. The host's routes decide what is not set.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Binding {
+    pub(crate) device: Option<u32>,
+    pub(crate) source: Option<IpAddr>,
 }
 
 /// An address that is not link-local, with the prefix length of its subnet.
@@ -48,6 +58,8 @@ pub(crate) struct Route {
     pub(crate) metric: u32,
     /// The route's MTU, if it differs from the device's.
     pub(crate) mtu: Option<u32>,
+    /// The address from which the host sends on this route.
+    pub(crate) source: Option<IpAddr>,
 }
 
 /// A snapshot of the devices, addresses and routes of this network namespace.
@@ -127,12 +139,33 @@ impl From<LinkMessage> for Link {
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::Address(mac) => link.mac = mac,
                 LinkAttribute::Controller(index) => link.bridge = Some(index),
-                LinkAttribute::LinkInfo(infos) => link.hairpin = infos.iter().any(has_hairpin),
+                LinkAttribute::LinkInfo(infos) => {
+                    link.hairpin = infos.iter().any(has_hairpin);
+                    link.binding = binding(&infos);
+                }
                 _ => {}
             }
         }
         link
     }
+}
+
+fn binding(infos: &[LinkInfo]) -> Binding {
+    let mut binding = Binding::default();
+    for info in infos {
+        let LinkInfo::Data(InfoData::Vxlan(settings)) = info else {
+            continue;
+        };
+        for setting in settings {
+            match *setting {
+                InfoVxlan::Link(index) => binding.device = Some(index),
+                InfoVxlan::Local(ip) if !ip.is_unspecified() => binding.source = Some(ip.into()),
+                InfoVxlan::Local6(ip) if !ip.is_unspecified() => binding.source = Some(ip.into()),
+                _ => {}
+            }
+        }
+    }
+    binding
 }
 
 impl Address {
@@ -181,11 +214,12 @@ fn route(message: &RouteMessage) -> Option<Route> {
         RouteAddress::Inet6(ip) => Some(IpAddr::V6(*ip)),
         _ => None,
     };
-    let (mut via, mut device, mut metric, mut mtu) = (None, None, 0, None);
+    let (mut via, mut device, mut metric, mut mtu, mut source) = (None, None, 0, None, None);
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(address) => to = ip(address)?,
             RouteAttribute::Gateway(address) => via = ip(address),
+            RouteAttribute::PrefSource(address) => source = ip(address),
             RouteAttribute::Metrics(all) => {
                 mtu = all.iter().find_map(|metric| match metric {
                     RouteMetric::Mtu(mtu) => Some(*mtu),
@@ -204,6 +238,7 @@ fn route(message: &RouteMessage) -> Option<Route> {
         protocol: message.header.protocol,
         metric,
         mtu,
+        source,
     })
 }
 

@@ -19,18 +19,19 @@ use super::{Nodes, Published, RoutesConfig, conflicts, rules, vxlan};
 use crate::config::Backend;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
-use crate::kernel::netlink::{Observed, Route, connect, route_to, step};
+use crate::kernel::netlink::{Binding, Observed, Route, connect, route_to, step};
 use crate::kernel::nft;
 use crate::kernel::table_watch::TableWatch;
 
-const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
+pub(super) const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
 
 /// Reconciles tunnel devices and routes, and keeps the results of the last round, whether it failed or not.
 pub(super) struct Reconciler<'a> {
     config: &'a RoutesConfig,
     handle: Handle,
     pub(super) guard: TableWatch,
-    guard_due: bool,
+    /// The rules that the kernel has, unless another program has changed them.
+    rules: Option<String>,
     wireguard: Option<WireGuard>,
     /// This node's podCIDRs.
     own: Vec<IpNet>,
@@ -47,7 +48,7 @@ impl Reconciler<'_> {
             config,
             handle: connect()?,
             guard: TableWatch::new(&[rules::TABLE])?,
-            guard_due: true,
+            rules: None,
             wireguard: None,
             own: Vec::new(),
             plan: Plan::default(),
@@ -68,7 +69,7 @@ impl Reconciler<'_> {
     ) -> Result<(), NetworkError> {
         let mut observed = Observed::read(&self.handle).await?;
         let encrypted = self.change_routes(clear_text_changes(self.config, &observed)).await;
-        let guard = encrypted.and(self.guard().await);
+        let guard = encrypted.and(self.guard(nodes, source).await);
         let mut underlay = Underlay::new();
         let addresses: Vec<_> = others(nodes, self.config).flat_map(|(.., all)| all).collect();
         for address in addresses {
@@ -78,7 +79,7 @@ impl Reconciler<'_> {
         self.own = own.map(NodeNetwork::pod_cidrs).unwrap_or_default();
         self.plan = Plan::new(self.config, nodes, &underlay, &observed);
         let mut outcome = self.plan.problem.take().map_or(Ok(()), Err);
-        outcome = self.annotate(&observed).and(outcome);
+        outcome = self.annotate(own, &observed).and(outcome);
         let mut of_peers = conflicts::find(self.config, nodes, &observed).map_or(Ok(()), Err);
         for family in FAMILIES {
             // A device is first needed when a peer joins or falls silent.
@@ -111,10 +112,10 @@ impl Reconciler<'_> {
             return Targets::default();
         }
         let peers = self.plan.peers.iter().filter(|peer| peer.is_probed);
-        Targets { own: self.own.clone(), peers: peers.cloned().collect() }
+        Targets { own: self.own.clone(), peers: peers.cloned().collect(), sources: self.plan.sources.clone() }
     }
 
-    fn annotate(&mut self, observed: &Observed) -> Result<(), NetworkError> {
+    fn annotate(&mut self, own: Option<&NodeNetwork>, observed: &Observed) -> Result<(), NetworkError> {
         let annotations = &mut self.published.annotations;
         if self.config.backend == Backend::None {
             return Ok(());
@@ -126,6 +127,12 @@ impl Reconciler<'_> {
         let Some(name) = &self.config.interface else {
             return Ok(());
         };
+        // After a start without the interface, the others must not turn to this node's InternalIP.
+        if let Some(own) = own
+            && annotations.addresses.is_empty()
+        {
+            annotations.addresses.clone_from(&own.annotations.addresses);
+        }
         let device = observed.named(name).map(|link| link.index);
         let mut found: Vec<_> =
             observed.addresses.iter().filter(|a| Some(a.device) == device).map(|a| a.address).collect();
@@ -143,16 +150,17 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    async fn guard(&mut self) -> Result<(), NetworkError> {
-        self.guard_due |= self.guard.take() > 0;
-        if !self.guard_due {
+    async fn guard(&mut self, nodes: &Nodes, source: Source) -> Result<(), NetworkError> {
+        let rules = rules::render(self.config, nodes, source);
+        if self.guard.take() == 0 && self.rules.as_ref() == Some(&rules) {
             return Ok(());
         }
+        self.rules = None;
         match self.config.backend {
             Backend::None => remove_guard().await?,
-            _ => nft::apply(rules::TABLE, &rules::render(self.config)).await?,
+            _ => nft::apply(rules::TABLE, &rules).await?,
         }
-        self.guard_due = self.guard.take() > 1;
+        self.rules = (self.guard.take() <= 1).then_some(rules);
         Ok(())
     }
 
@@ -173,7 +181,23 @@ impl Reconciler<'_> {
         let Some(mtu) = mtu.filter(|_| !self.own.is_empty()) else {
             return Ok(());
         };
-        let device = vxlan::desired(family, &self.own, mtu).ensure(&self.handle, observed).await?;
+        let mut binding = Binding::default();
+        if self.config.vxlan_filter {
+            binding.source = family.address(&self.plan.sources);
+        }
+        if let Some(interface) = self.config.vxlan_interface() {
+            // The kernel deletes the device with its interface, and `annotate` reports that.
+            let Some(link) = observed.named(interface) else {
+                return Ok(());
+            };
+            // A bound device cannot have the MTU that IPv6 needs on a link as small as Tailscale's. There the rules alone confine it.
+            binding.device = (mtu + vxlan::overhead(family) <= link.mtu).then_some(link.index);
+        }
+        if source == Source::Api && observed.named(name).is_some_and(|link| link.binding != binding) {
+            remove_device(&self.handle, observed, name).await?;
+            *observed = Observed::read(&self.handle).await?;
+        }
+        let device = vxlan::desired(family, &self.own, mtu, binding).ensure(&self.handle, observed).await?;
         let peers = self.plan.peers.iter().filter_map(|peer| match peer.chosen(findings)?.path {
             Path::Vxlan(ip) if IpFamily::of(ip) == family => Some((peer, ip)),
             _ => None,
@@ -210,10 +234,12 @@ impl Reconciler<'_> {
 /// backend requires one, in the caller's network namespace.
 pub(crate) async fn check_support(config: &RoutesConfig) -> Result<(), NetworkError> {
     let (handle, mut observed) = (connect()?, Observed::default());
-    nft::apply(rules::TABLE, &rules::render(config)).await?;
+    nft::apply(rules::TABLE, &rules::render(config, &Nodes::new(), Source::Api)).await?;
     let (own, mtu) = (&config.cluster_cidrs, super::plan::MIN_IPV6_MTU);
     match config.backend {
-        Backend::Vxlan => vxlan::desired(IpFamily::V4, own, mtu).ensure(&handle, &mut observed).await.map(drop),
+        Backend::Vxlan => {
+            vxlan::desired(IpFamily::V4, own, mtu, Binding::default()).ensure(&handle, &mut observed).await.map(drop)
+        }
         Backend::WireGuard => {
             wireguard::desired(own, mtu).ensure(&handle, &mut observed).await?;
             wireguard::wg(&["show", wireguard::DEVICE], "").await.map(drop)

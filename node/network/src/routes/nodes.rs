@@ -60,6 +60,11 @@ impl NodeNetwork {
         self.annotations.addresses.clone()
     }
 
+    /// Returns every address of the node from which the others take VXLAN packets.
+    pub(super) fn published(&self) -> Vec<IpAddr> {
+        [self.internal_ips(), self.external_ips.clone(), self.annotations.addresses.clone()].concat()
+    }
+
     fn of(node: &Node) -> Option<NodeNetwork> {
         let (spec, status) = (node.spec.as_ref()?, node.status.as_ref()?);
         let cidrs = spec.pod_cidrs.iter().flatten().chain(spec.pod_cidr.iter());

@@ -82,6 +82,15 @@ pub(super) enum State {
     Broken,
 }
 
+/// Whether another node would take this node's VXLAN packets if `vxlan-filter` were on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Trial {
+    #[default]
+    Pending,
+    Passed,
+    Dropped,
+}
+
 /// The results of probing another node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finding {
@@ -94,6 +103,8 @@ pub(super) struct Finding {
     /// Whether the path passes small probes, but none of any common MTU.
     #[serde(skip)]
     pub(super) drops_large_packets: bool,
+    #[serde(skip)]
+    pub(super) trial: Trial,
 }
 
 pub(super) type Findings = BTreeMap<String, Finding>;
@@ -112,6 +123,8 @@ pub(super) struct Peer {
     pub(super) candidates: Vec<Candidate>,
     /// The other node's addresses to which this node has a route. The one that is most likely to work comes first.
     pub(super) endpoints: Vec<IpAddr>,
+    /// The other node's ExternalIPs that are not its internal addresses too.
+    pub(super) external_ips: Vec<IpAddr>,
     pub(super) public_key: Option<String>,
     pub(super) is_probed: bool,
     pub(super) is_ready: bool,
@@ -135,6 +148,8 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) peers: Vec<Peer>,
+    /// The addresses from which this node must send VXLAN packets to pass `vxlan-filter`, where the kernel would choose others.
+    pub(super) sources: Vec<IpAddr>,
     /// A problem on this node that keeps it from reaching others, and that another machine cannot have caused. It makes the node NotReady.
     pub(super) problem: Option<NetworkError>,
     /// The reason why one of the other nodes cannot be reached, if there is such a node. For example, when a peer loses power, the link to
@@ -182,7 +197,7 @@ pub(super) fn others<'a>(
     let own = nodes.get(&config.node_name).map(all_of).unwrap_or_default();
     nodes.iter().filter_map(move |(name, node)| {
         let mut addresses = Vec::new();
-        for address in all_of(node) {
+        for address in if config.vxlan_interface().is_some() { node.addresses() } else { all_of(node) } {
             if !own.contains(&address) && !addresses.contains(&address) {
                 addresses.push(address);
             }
@@ -197,19 +212,37 @@ pub(super) fn others<'a>(
     })
 }
 
+/// Returns those of this node's addresses that must replace a source which no Node names, as a secondary `--node-ip` must. Otherwise the
+/// kernel chooses, since a node may reach some peers from its InternalIP and others from its ExternalIP.
+fn sources(own: &NodeNetwork, underlay: &Underlay, observed: &Observed) -> Vec<IpAddr> {
+    let published = own.published();
+    let is_needed = |address: &IpAddr| {
+        let Some(link) = link_with(&[*address], observed) else {
+            return false;
+        };
+        underlay.values().any(|route| {
+            // NAT may turn the address of another interface into the ExternalIP.
+            let counts = route.device == Some(link.index) || own.external_ips.is_empty();
+            counts && route.source.is_some_and(|ip| ip.is_ipv4() == address.is_ipv4() && !published.contains(&ip))
+        })
+    };
+    own.addresses().into_iter().filter(is_needed).collect()
+}
+
 impl Plan {
     pub(super) fn new(config: &RoutesConfig, nodes: &Nodes, underlay: &Underlay, observed: &Observed) -> Plan {
         let own = nodes.get(&config.node_name);
         let own_cidrs = own.map_or(config.cluster_cidrs.clone(), NodeNetwork::pod_cidrs);
         let own_link = own.and_then(|own| link_with(&own.addresses(), observed));
-        let mut plan = Plan::default();
+        let sources = own.map(|own| sources(own, underlay, observed)).unwrap_or_default();
+        let mut plan = Plan { sources, ..Plan::default() };
         for (name, node, addresses) in others(nodes, config) {
             let routed = addresses.iter().filter_map(|ip| Some((*ip, *underlay.get(ip)?)));
             let routed: Vec<_> = routed.collect();
             if let Some(address) = addresses.first() {
                 plan.diagnose((name, *address), routed.first().map(|(_, route)| route), own_link, observed);
             }
-            let mut peer = peer(config.backend, node, &own_cidrs, &routed, observed);
+            let mut peer = peer(config, node, &own_cidrs, &routed, observed);
             peer.name.clone_from(name);
             let node = name.clone();
             if config.backend == Backend::WireGuard && peer.public_key.is_none() {
@@ -278,32 +311,37 @@ impl Plan {
     }
 }
 
-/// Returns the routes to remove and the routes to add so that, with WireGuard, pod traffic never leaves unencrypted through another device.
-/// Whatever else fails, the traffic must follow neither a route of a former backend nor the default route.
+/// Returns the routes to remove and the routes to add so that pod traffic never leaves WireGuard or `--network-interface` for another
+/// device. Whatever else fails, it must not follow the default route, nor with WireGuard a route of a former backend.
 pub(super) fn clear_text_changes(config: &RoutesConfig, observed: &Observed) -> (Vec<Route>, Vec<Route>) {
     let encrypts = config.backend == Backend::WireGuard;
+    let is_confined = encrypts || config.interface.is_some() && config.backend != Backend::None;
     let tunnel = observed.named(wireguard::DEVICE).map(|link| link.index);
     let ours = || observed.routes.iter().copied().filter(|route| route.protocol == PROTOCOL);
     let stale = ours().filter(|route| match route.metric {
-        UNREACHABLE_METRIC => !encrypts,
+        UNREACHABLE_METRIC => !is_confined,
         _ => encrypts && route.device != tunnel,
     });
-    let cidrs = config.cluster_cidrs.iter().map(IpNet::trunc).filter(|_| encrypts);
+    let cidrs = config.cluster_cidrs.iter().map(IpNet::trunc);
+    let cidrs = cidrs.filter(|to| encrypts || is_confined && observed.check_keeps_uplink(*to).is_ok());
     let missing = cidrs.filter(|to| !ours().any(|route| (route.to, route.metric) == (*to, UNREACHABLE_METRIC)));
-    let route = |to| Route { to, via: None, device: None, protocol: PROTOCOL, metric: UNREACHABLE_METRIC, mtu: None };
+    let metric = UNREACHABLE_METRIC;
+    let route = |to| Route { to, via: None, device: None, protocol: PROTOCOL, metric, mtu: None, source: None };
     (stale.collect(), missing.map(route).collect())
 }
 
 /// Builds the `Peer` that describes how to reach the pods of another node. `routed` lists that node's addresses, each with the kernel's
 /// route to it, and begins with the InternalIPs.
 fn peer(
-    backend: Backend,
+    config: &RoutesConfig,
     node: &NodeNetwork,
     own_cidrs: &[IpNet],
     routed: &[(IpAddr, Route)],
     observed: &Observed,
 ) -> Peer {
-    let (mut pod_cidrs, internal) = (node.pod_cidrs(), node.addresses());
+    let backend = config.backend;
+    let mut pod_cidrs = node.pod_cidrs();
+    let internal = node.addresses();
     let mac = vxlan::mac(&pod_cidrs);
     pod_cidrs.retain(|cidr| IpFamily::of(cidr.addr()).cidr(own_cidrs).is_some());
     let is_near = |(ip, route): &&(IpAddr, Route)| route.via.is_none() && internal.contains(ip);
@@ -316,12 +354,16 @@ fn peer(
         next_hops: routed.iter().filter(is_near).map(|(ip, route)| (*ip, route.device)).collect(),
         candidates: Vec::new(),
         endpoints: endpoints.iter().map(|(ip, _)| *ip).collect(),
+        external_ips: node.external_ips.iter().copied().filter(|ip| !internal.contains(ip)).collect(),
         public_key: node.annotations.public_key.clone(),
         is_probed: node.annotations.answers_probes,
         is_ready: node.is_ready,
     };
     let candidate = |path: Path, route: Option<&Route>| {
-        let link = route.and_then(|route| observed.link(route.device?));
+        let link = match (path, config.vxlan_interface()) {
+            (Path::Vxlan(_), Some(name)) => observed.named(name),
+            _ => route.and_then(|route| observed.link(route.device?)),
+        };
         let mtu = link.map_or(1500, |link| link.mtu).saturating_sub(path.overhead());
         Candidate { path, mtu: usable_mtu(mtu, own_cidrs) }
     };
@@ -369,6 +411,7 @@ fn routes(peer: &Peer, findings: &Findings, observed: &Observed) -> Option<Vec<R
             // The kernel's defaults.
             metric: if to.addr().is_ipv4() { 0 } else { 1024 },
             mtu: mtu.filter(|mtu| *mtu < limit),
+            source: None,
         })
     });
     Some(routes.collect())

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::plan::{Candidate, Finding, Findings, Path, Peer, State};
+use super::plan::{Candidate, Finding, Findings, Path, Peer, State, Trial};
 use super::survey::{Survey, TIMEOUT};
-use super::vxlan;
+use super::{RoutesConfig, vxlan};
 use crate::checkpoint::Checkpoint;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
@@ -41,11 +41,14 @@ const MAX_PER_SECOND: usize = 64;
 /// The size of the probe socket's buffer. Packets to a node that is down wait in it until ARP gives up, and must not block others.
 const BUFFER_BYTES: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"xbp1";
-/// The size of a message. Version 0.6 sends and reads only the first 14 bytes.
 const MESSAGE_BYTES: usize = 30;
 /// The value of `kind` that marks a connectivity probe message between nodes as an answer. Any other value marks a probe, and identifies
 /// the network path over which it was sent.
 const ANSWER: u8 = 0;
+/// The value of `option` in a probe that tries `vxlan-filter`. A node that has no such filter returns it unchanged.
+const TRIAL: u8 = 254;
+/// The value of `option` in the answer to such a probe.
+const TRIAL_PASSED: u8 = 255;
 
 /// This node's pod CIDRs, and the peers that it probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,6 +57,8 @@ pub(super) struct Targets {
     /// addresses.
     pub(super) own: Vec<IpNet>,
     pub(super) peers: Vec<Peer>,
+    /// See [`super::plan::Plan::sources`].
+    pub(super) sources: Vec<IpAddr>,
 }
 
 /// Returns the bridge address of the node that has this pod CIDR.
@@ -86,8 +91,8 @@ impl Message {
     fn parse(bytes: &[u8]) -> Option<Message> {
         let ([kind, option], rest) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
         let (nonce, rest) = rest.split_first_chunk()?;
-        let probe_pod = rest.first_chunk::<16>().map(|octets| Ipv6Addr::from(*octets).to_canonical());
-        let probe_pod = probe_pod.filter(|address| !address.is_unspecified());
+        let probe_pod = Ipv6Addr::from(*rest.first_chunk::<16>()?).to_canonical();
+        let probe_pod = (!probe_pod.is_unspecified()).then_some(probe_pod);
         Some(Message { kind: *kind, option: *option, nonce: u64::from_be_bytes(*nonce), probe_pod })
     }
 
@@ -147,13 +152,32 @@ fn checksum(bytes: &[u8]) -> [u8; 2] {
     (!sum).to_be_bytes()
 }
 
+/// Where this node's VXLAN packets come from.
+#[derive(Default)]
+struct Origin {
+    config: RoutesConfig,
+    sources: Vec<IpAddr>,
+}
+
+impl Origin {
+    /// Opens a socket that sends as the VXLAN device does, or for a trial as it would with `vxlan-filter`.
+    fn open(&self, family: IpFamily, is_trial: bool) -> std::io::Result<std::net::UdpSocket> {
+        let sources = if self.config.vxlan_filter || is_trial { &self.sources[..] } else { &[] };
+        let socket = std::net::UdpSocket::bind((family.address(sources).unwrap_or(vxlan::any_address(family)), 0))?;
+        socket.set_nonblocking(true)?;
+        if let Some(name) = self.config.vxlan_interface() {
+            setsockopt(&socket, sockopt::BindToDevice, &name.into())?;
+        }
+        Ok(socket)
+    }
+}
+
 #[derive(Default)]
 struct Sockets {
     own: Vec<IpNet>,
     listeners: Vec<UdpSocket>,
-    /// The sockets that send probes to other nodes, two for each IP family. One is a raw socket that sends complete IP packets via a given
-    /// address, and the other sends VXLAN packets.
-    senders: BTreeMap<IpFamily, [std::net::UdpSocket; 2]>,
+    /// For each IP family, a raw socket that sends complete IP packets via a given address.
+    senders: BTreeMap<IpFamily, std::net::UdpSocket>,
 }
 
 impl Sockets {
@@ -165,34 +189,35 @@ impl Sockets {
             sockets.listeners.push(listener);
         }
         for (family, domain) in [(IpFamily::V4, AddressFamily::Inet), (IpFamily::V6, AddressFamily::Inet6)] {
-            let open = |kind, protocol| {
-                let socket = socket(domain, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, protocol)?;
-                let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
-                // It is never read.
-                let _ = setsockopt(&socket, sockopt::RcvBuf, &0);
-                Ok::<_, nix::Error>(std::net::UdpSocket::from(socket))
+            let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+            let raw = match socket(domain, SockType::Raw, flags, SockProtocol::Raw) {
+                Err(nix::Error::EAFNOSUPPORT) => continue,
+                raw => raw?,
             };
-            match (open(SockType::Raw, SockProtocol::Raw), open(SockType::Datagram, SockProtocol::Udp)) {
-                (Ok(raw), Ok(udp)) => drop(sockets.senders.insert(family, [raw, udp])),
-                (Err(nix::Error::EAFNOSUPPORT), _) => {}
-                (Err(error), _) | (_, Err(error)) => return Err(error.into()),
-            }
+            let _ = setsockopt(&raw, sockopt::SndBufForce, &BUFFER_BYTES);
+            // It is never read.
+            let _ = setsockopt(&raw, sockopt::RcvBuf, &0);
+            sockets.senders.insert(family, raw.into());
         }
         Ok(sockets)
     }
 
     /// Sends a probe or an answer to a peer over the path `by`, and returns the number of bytes sent. Returns `None` if the packet cannot
     /// be sent, which is treated like a lost packet.
-    fn send(&self, peer: &Peer, pods: IpNet, by: Candidate, message: Message) -> Option<usize> {
+    fn send(&self, origin: &Origin, peer: &Peer, pods: IpNet, by: Candidate, message: Message) -> Option<usize> {
         let own = IpFamily::of(pods.addr()).cidr(&self.own)?;
         let packet = message.packet(address(own), address(pods), by.mtu);
-        let (via, port, bytes) = match by.path {
-            Path::Direct => (peer.next_hop(pods)?.0, 0, packet),
-            Path::WireGuard => (address(pods), 0, packet),
-            Path::Vxlan(ip) => (ip, vxlan::PORT, vxlan::encapsulate(vxlan::mac(&self.own), peer.mac, &packet)),
+        let via = match by.path {
+            Path::Direct => peer.next_hop(pods)?.0,
+            Path::WireGuard => address(pods),
+            Path::Vxlan(to) => {
+                let is_trial = message.option == TRIAL;
+                let mac = if is_trial { vxlan::TRIAL_MAC } else { vxlan::mac(&self.own) };
+                let socket = origin.open(IpFamily::of(to), is_trial).ok()?;
+                return socket.send_to(&vxlan::encapsulate(mac, peer.mac, &packet), (to, vxlan::PORT)).ok();
+            }
         };
-        let [raw, udp] = self.senders.get(&IpFamily::of(via))?;
-        if port == 0 { raw } else { udp }.send_to(&bytes, SocketAddr::new(via, port)).ok()
+        self.senders.get(&IpFamily::of(via))?.send_to(&packet, (via, 0)).ok()
     }
 
     async fn receive(&self) -> Option<(Message, IpAddr)> {
@@ -213,6 +238,7 @@ impl Sockets {
 #[derive(Default)]
 struct Prober {
     sockets: Sockets,
+    origin: Origin,
     surveys: BTreeMap<String, Survey>,
     /// Identifies the sender of a connectivity probe. It maps each source address that other nodes use for probes to the node's name and to
     /// its pod CIDR that contains the address.
@@ -254,10 +280,17 @@ impl Prober {
             if matches!(survey.finding.state, State::Silent | State::Broken) {
                 self.probe_pods.others.lock().retain(|(name, _), _| *name != survey.peer.name);
             }
-            for (option, by) in (0..).zip(probes) {
+            let mut probes = Vec::from_iter((0..).zip(probes));
+            if let Some(path @ Path::Vxlan(_)) = survey.finding.path
+                && !self.origin.config.vxlan_filter
+                && probes.iter().any(|(_, by)| by.path == path)
+            {
+                probes.push((TRIAL, Candidate { path, mtu: 0 }));
+            }
+            for (option, by) in probes {
                 let message = Message { kind: Message::kind_of(by.path), option, nonce: survey.nonce, probe_pod: None };
                 for pods in &survey.peer.pod_cidrs {
-                    self.sockets.send(&survey.peer, *pods, by, message);
+                    self.sockets.send(&self.origin, &survey.peer, *pods, by, message);
                 }
             }
         }
@@ -271,16 +304,21 @@ impl Prober {
             if message.nonce == survey.nonce && survey.peer.is_ready {
                 self.probe_pods.record(name, family, message.probe_pod.filter(|address| pods.contains(address)));
             }
-            survey.answer(message.nonce, message.option.into(), from.is_ipv4());
+            match message.option {
+                TRIAL => survey.answer_trial(message.nonce, Trial::Pending),
+                TRIAL_PASSED => survey.answer_trial(message.nonce, Trial::Passed),
+                option => survey.answer(message.nonce, option.into(), from.is_ipv4()),
+            }
             return Some(());
         }
         survey.heard(Instant::now());
+        let option = if message.option == TRIAL { TRIAL_PASSED } else { message.option };
         // Behind NAT the probe does not tell which address leads back: each gets the answer.
         for by in &survey.peer.candidates {
             if Message::kind_of(by.path) == message.kind {
                 let answer =
-                    Message { kind: ANSWER, probe_pod: family.address(&self.probe_pods.own.lock()), ..message };
-                self.sockets.send(&survey.peer, *pods, Candidate { mtu: 0, ..*by }, answer);
+                    Message { kind: ANSWER, option, probe_pod: family.address(&self.probe_pods.own.lock()), ..message };
+                self.sockets.send(&self.origin, &survey.peer, *pods, Candidate { mtu: 0, ..*by }, answer);
             }
         }
         Some(())
@@ -290,16 +328,20 @@ impl Prober {
 /// Probes the network paths to the other nodes in `targets`, publishes the results in `findings`, and also saves them in `checkpoint`. It
 /// returns only if the port for probes cannot be opened.
 pub(super) async fn run(
+    config: &RoutesConfig,
     mut targets: watch::Receiver<Targets>,
     findings: &watch::Sender<Findings>,
     checkpoint: &Checkpoint,
     probe_pods: Arc<ProbeDirectory>,
 ) -> Result<(), NetworkError> {
-    let (mut prober, mut tick) = (Prober { probe_pods, ..Prober::default() }, Instant::now());
+    let origin = Origin { config: config.clone(), sources: Vec::new() };
+    let mut prober = Prober { origin, probe_pods, ..Prober::default() };
+    let mut tick = Instant::now();
     loop {
         tokio::select! {
             Ok(()) = targets.changed() => {
-                let Targets { own, peers } = targets.borrow_and_update().clone();
+                let Targets { own, peers, sources } = targets.borrow_and_update().clone();
+                prober.origin.sources = sources;
                 if own != prober.sockets.own {
                     prober.sockets = Sockets::default();
                     let opened = Sockets::open(&own).await;
@@ -352,12 +394,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answer_names_the_probe_pod_unless_it_is_of_version_0_6() {
+    fn answer_names_the_probe_pod() {
         for pod in ["10.42.1.254", "fd42::3fe"].map(|text| text.parse::<IpAddr>().unwrap()) {
             let packet = Message { kind: ANSWER, option: 1, nonce: 7, probe_pod: Some(pod) }.packet(pod, pod, 0);
-            let bytes = &packet[packet.len() - MESSAGE_BYTES..];
-            let parse = |bytes| Message::parse(bytes).map(|message| (message.nonce, message.probe_pod));
-            assert_eq!([parse(bytes), parse(&bytes[..14])], [Some((7, Some(pod))), Some((7, None))]);
+            let message = Message::parse(&packet[packet.len() - MESSAGE_BYTES..]).unwrap();
+            assert_eq!((message.nonce, message.probe_pod), (7, Some(pod)));
         }
     }
 

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::time::{Duration, sleep, timeout};
 
 use super::nodes::one_per_family;
-use super::plan::{Findings, Path, Peer, Plan, State};
-use super::{probe, vxlan, wireguard};
+use super::plan::{Findings, Path, Peer, Plan, State, Trial};
+use super::{RoutesConfig, probe, vxlan, wireguard};
 use crate::error::NetworkError;
 use crate::report::fix;
 
@@ -26,6 +26,8 @@ const BACKEND: &str = "xebec.io/network-backend";
 const PROBES: &str = "xebec.io/network-probes";
 const ADDRESSES: &str = "xebec.io/network-addresses";
 const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
+const TRIAL: &str = "xebec.io/vxlan-filter-trial";
+const TO_EXTERNAL_IP: &str = "xebec.io/vxlan-to-external-ip";
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const UNUSABLE: &str = "xebec.io/unusable-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
@@ -109,6 +111,10 @@ impl Balancing {
 pub(crate) struct Published {
     pub(super) annotations: Annotations,
     balancing: Balancing,
+    /// While `vxlan-filter` is off, whether this node's packets would pass it: `passed`, `pending`, or `dropped by` and some nodes.
+    pub(super) trial: Option<String>,
+    /// Whether this node sends VXLAN packets to another node's ExternalIP.
+    pub(super) uses_external_ip: bool,
     /// The nodes whose pods this node cannot reach. This list is not published in the Node object.
     pub(crate) silent_nodes: BTreeSet<String>,
     /// The message of the Node condition that reports broken network paths to other nodes, or `None` if that condition is not true.
@@ -123,13 +129,48 @@ impl Published {
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
         let mut conditions = conditions.into_iter().flatten();
         let condition = conditions.find(|c| c.type_ == CONDITION && c.status == "True");
+        let get = |key| node.metadata.annotations.as_ref()?.get(key);
         Published {
             annotations: Annotations::of(node),
+            trial: get(TRIAL).cloned(),
+            uses_external_ip: get(TO_EXTERNAL_IP).is_some(),
             balancing: Balancing::of(node),
             silent_nodes: BTreeSet::new(),
             broken: condition.map(|c| c.message.clone().unwrap_or_default()),
             is_settled: true,
         }
+    }
+
+    pub(super) fn describe_vxlan(&mut self, config: &RoutesConfig, peers: &[Peer], findings: &Findings) {
+        let mut dropping = Vec::new();
+        let mut is_pending = false;
+        for peer in peers {
+            let Some(Path::Vxlan(ip)) = peer.chosen(findings).map(|chosen| chosen.path) else {
+                continue;
+            };
+            self.uses_external_ip |= peer.external_ips.contains(&ip);
+            if self.annotations.answers_probes && peer.is_probed && peer.is_ready {
+                match findings.get(&peer.name).map_or(Trial::Pending, |finding| finding.trial) {
+                    Trial::Pending => is_pending = true,
+                    Trial::Dropped => dropping.push(&peer.name),
+                    Trial::Passed => {}
+                }
+            }
+        }
+        self.trial = match (dropping.is_empty(), is_pending) {
+            _ if config.vxlan_filter || !config.may_use_vxlan() => None,
+            (false, _) => Some(format!("dropped by {}", cluster_settings::joined(dropping.iter().take(MAX_NAMED)))),
+            (true, true) => Some("pending".to_owned()),
+            (true, false) => Some("passed".to_owned()),
+        };
+    }
+
+    fn annotation_patch(&self) -> Value {
+        let mut patch = self.annotations.patch();
+        self.balancing.add_to(&mut patch);
+        patch["metadata"]["annotations"][TRIAL] = json!(self.trial);
+        patch["metadata"]["annotations"][TO_EXTERNAL_IP] = json!(self.uses_external_ip.then_some("true"));
+        patch
     }
 
     fn condition_patch(&self, stored: &Published) -> Option<Value> {
@@ -151,27 +192,34 @@ impl Published {
 }
 
 /// Returns the message of the Node condition that reports unreachable nodes, or `None` if that condition is false.
-pub(super) fn degradation(plan: &Plan, findings: &Findings) -> Option<String> {
+pub(super) fn degradation(config: &RoutesConfig, plan: &Plan, findings: &Findings) -> Option<String> {
     // Every node lacks its key for a moment when it joins.
     let error = plan.unreachable.as_ref().filter(|error| !matches!(error, NetworkError::NoPublicKey(_)));
     let cause = error.map(|error| match fix(error) {
         Some(fix) => format!("{error}. Fix: {fix}"),
         None => error.to_string(),
     });
-    cause.or_else(|| summary(&broken_paths(&plan.peers, findings)))
+    cause.or_else(|| summary(&broken_paths(config, &plan.peers, findings)))
 }
 
 /// Returns the cause and the fix for each Ready node that probes do not reach. Nodes that are not Ready are left out, because their own
 /// condition reports that.
-pub(super) fn broken_paths(peers: &[Peer], findings: &Findings) -> Vec<(String, String)> {
+pub(super) fn broken_paths(config: &RoutesConfig, peers: &[Peer], findings: &Findings) -> Vec<(String, String)> {
     let problem = |peer: &Peer| {
         let finding = findings.get(&peer.name).filter(|_| peer.is_ready && peer.is_probed)?;
         if finding.state == State::Broken {
             let tried: Vec<_> = peer.candidates.iter().map(|c| describe(c.path, peer)).collect();
-            let fix = format!(
+            let mut fix = format!(
                 "let firewalls pass these, and UDP port {} between addresses of the pod network, unless that node is down",
                 probe::PORT
             );
+            if let Some(name) = config.vxlan_interface() {
+                fix += &format!("; with --network-interface, VXLAN uses only {name}, and no ExternalIP");
+            }
+            if config.vxlan_filter && config.may_use_vxlan() {
+                fix +=
+                    "; if NAT changes a node's address, give that as its --node-external-ip, or set vxlan-filter=false";
+            }
             return Some((format!("node {} does not answer by {}", peer.name, tried.join(" or ")), fix));
         }
         let fix = "raise the MTU of the network between the nodes, or lower that of their interfaces to match it";
@@ -245,11 +293,10 @@ pub(crate) async fn publish(
 /// whether anything differed.
 async fn write(nodes: &Api<Node>, name: &str, own: &Published, stored: &Published) -> kube::Result<bool> {
     let params = PatchParams::default();
-    let (differ, condition) =
-        (own.annotations != stored.annotations || own.balancing != stored.balancing, own.condition_patch(stored));
+    let patch = own.annotation_patch();
+    let differ = patch != stored.annotation_patch();
+    let condition = own.condition_patch(stored);
     if differ {
-        let mut patch = own.annotations.patch();
-        own.balancing.add_to(&mut patch);
         nodes.patch(name, &params, &Patch::Merge(patch)).await?;
     }
     if let Some(patch) = &condition {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::plan::{Candidate, Finding, Path, Peer, State};
+use super::plan::{Candidate, Finding, Path, Peer, State, Trial};
 
 /// How long to wait for the answer to a probe.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,6 +50,8 @@ pub(super) struct Survey {
     answered: BTreeSet<(usize, bool)>,
     attempts: u8,
     checks: u8,
+    /// The number of successful rounds of probes since a trial of `vxlan-filter` was last answered.
+    rounds_since_trial: u8,
     silent_since: Option<Instant>,
 }
 
@@ -65,6 +67,7 @@ impl Survey {
             answered: BTreeSet::new(),
             attempts: 0,
             checks: 0,
+            rounds_since_trial: 0,
             silent_since: None,
         };
         survey.try_paths(now);
@@ -96,6 +99,13 @@ impl Survey {
         }
     }
 
+    pub(super) fn answer_trial(&mut self, nonce: u64, trial: Trial) {
+        if nonce == self.nonce {
+            self.finding.trial = trial;
+            self.rounds_since_trial = 0;
+        }
+    }
+
     /// Records that a packet has arrived from the other node. If that node had been unresponsive, it is probed again at once.
     pub(super) fn heard(&mut self, now: Instant) {
         if self.silent_since.is_some() && self.attempts == 0 {
@@ -112,10 +122,16 @@ impl Survey {
 
     fn conclude(&mut self, now: Instant, period: Duration) {
         let best = (0..self.options.len()).find(|option| self.works(*option));
+        self.rounds_since_trial = self.rounds_since_trial.saturating_add(best.is_some().into());
+        if self.rounds_since_trial >= ATTEMPTS {
+            self.finding.trial = Trial::Dropped;
+        }
         match (self.phase, best.map(|option| (option, self.options[option]))) {
             (Phase::Paths, Some((option, Candidate { path, .. }))) => {
                 if self.finding.path != Some(path) {
                     self.finding.mtu = None;
+                    self.finding.trial = Trial::Pending;
+                    self.rounds_since_trial = 0;
                 }
                 (self.finding.path, self.finding.state) = (Some(path), State::Working);
                 self.silent_since = None;

@@ -1,6 +1,7 @@
 //! Tests of the routes to other nodes, against a real kernel.
 
 mod cluster;
+mod confinement;
 mod encryption;
 mod paths;
 
@@ -152,6 +153,7 @@ fn routes_of_the_machine_that_overlap_a_range_are_found() {
             protocol: RouteProtocol::Static,
             metric: 0,
             mtu: None,
+            source: None,
         };
         let link = Link { name: device.into(), ..Link::default() };
         let observed = Observed { links: vec![link], addresses: Vec::new(), routes: vec![route] };
@@ -174,6 +176,7 @@ fn path_that_passes_only_small_packets_is_reported_until_it_is_repaired() {
             }
         }
         let findings = plan::Findings::from([(peer.name.clone(), probing.finding)]);
-        assert_eq!(publish::broken_paths(std::slice::from_ref(&peer), &findings).len(), problems, "{path_mtu}");
+        let broken = publish::broken_paths(&RoutesConfig::default(), std::slice::from_ref(&peer), &findings);
+        assert_eq!(broken.len(), problems, "{path_mtu}");
     }
 }

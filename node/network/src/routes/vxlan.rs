@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
@@ -18,11 +18,15 @@ use rtnetlink::{Error, Handle, LinkVxlan};
 use super::device::Device;
 use super::plan::Peer;
 use crate::family::IpFamily;
+use crate::kernel::netlink::Binding;
 
 /// The VXLAN network identifier of the tunnel's packets.
 pub(super) const VNI: u8 = 88;
 /// The UDP port on which every node's VXLAN device listens.
 pub(super) const PORT: u16 = cluster_settings::ports::VXLAN;
+
+/// The sender's MAC address in a probe to which the receiver applies `vxlan-filter` although that is off. No device has it.
+pub(super) const TRIAL_MAC: [u8; 6] = [0x0e, 0x59, 0, 0, 0, 0];
 
 /// Returns the name of the VXLAN device for node addresses of the `underlay` family. Either device carries pod packets of both families.
 pub(super) fn device(underlay: IpFamily) -> &'static str {
@@ -74,13 +78,21 @@ pub(super) fn encapsulate(from: [u8; 6], to: [u8; 6], packet: &[u8]) -> Vec<u8> 
 }
 
 /// Returns the desired VXLAN device of the node whose pod CIDRs are `own`.
-pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_> {
+pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32, binding: Binding) -> Device<'_> {
     let name = device(underlay);
     let mut request = LinkVxlan::new(name, VNI.into()).port(PORT).learning(false);
-    if underlay == IpFamily::V6 {
-        request = request.local6(Ipv6Addr::UNSPECIFIED);
+    if let Some(index) = binding.device {
+        request = request.dev(index);
     }
+    request = match binding.source.unwrap_or(any_address(underlay)) {
+        IpAddr::V4(source) => request.local(source),
+        IpAddr::V6(source) => request.local6(source),
+    };
     Device { name, module: "vxlan", request: request.build(), mac: Some(mac(own)), mtu, own }
+}
+
+pub(super) fn any_address(family: IpFamily) -> IpAddr {
+    if family == IpFamily::V4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
 /// A permanent neighbour entry or forwarding database (FDB) entry of a VXLAN device, as a MAC address and an IP address. In a neighbour

@@ -14,6 +14,7 @@ pub async fn check(options: &Options) -> Vec<PreflightFailure> {
         proxy_mode: node.proxy_mode,
         interface: node.network_interface.clone(),
         has_own_runtime: node.kubelet.container_runtime_endpoint.is_none(),
+        is_new: !options.role.data_dir.join("agent/network").exists(),
     };
     let problems = preflight.run().await.into_iter();
     problems

@@ -262,6 +262,8 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/load-balancer-addresses", By("node/network/src/routes/publish.rs")),
     ("xebec.io/load-balancer-all-addresses", User),
     ("xebec.io/unusable-addresses", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/vxlan-filter-trial", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/vxlan-to-external-ip", By("node/network/src/routes/publish.rs")),
     ("xebec.io/wireguard-public-key", By("node/network/src/routes/publish.rs")),
 ];
 

@@ -112,6 +112,10 @@ fn new_cluster_has_vxlan_and_leaves_the_port_of_wireguard_to_a_service() -> Resu
         "network-backend vxlan creation of the cluster",
     )?;
 
+    settings(&["--set=network-backend=routes"])?;
+    let listing = settings(&["--unset=network-backend"])?;
+    contains(&Vec::from_iter(listing.split_whitespace()).join(" "), "network-backend vxlan")?;
+
     let vpn = "{apiVersion: v1, kind: Service, metadata: {name: vpn}, spec: {type: LoadBalancer, ports: [{port: 51820, protocol: UDP}]}}";
     let create = || kubectl.run_with("create -f -", &format!("---\n{vpn}"));
     create()?;

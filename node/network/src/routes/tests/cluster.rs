@@ -33,8 +33,8 @@ pub(super) struct Node {
     pub(super) pod: Namespace,
     pub(super) config: RoutesConfig,
     pub(super) health: Health,
-    pod_ips: Vec<IpAddr>,
-    published: watch::Sender<Option<Published>>,
+    pub(super) pod_ips: Vec<IpAddr>,
+    pub(super) published: watch::Sender<Option<Published>>,
     running: Option<(DropGuard, std::thread::JoinHandle<()>)>,
     _dir: tempfile::TempDir,
 }
@@ -112,6 +112,7 @@ impl Cluster {
             cluster_cidrs: ["10.42.0.0/16", "fd42::/56"].map(|cidr| cidr.parse().expect("a CIDR")).into(),
             service_cidrs: Vec::new(),
             backend: self.backend,
+            vxlan_filter: true,
             interface: None,
         };
         Node {
@@ -205,15 +206,16 @@ impl Node {
     pub(super) fn reaches(&self, other: &Node) {
         for (from, to) in self.pod_ips.iter().zip(&other.pod_ips) {
             let state = || [self, other].map(|n| format!("{}{:?}", n.shown(), n.health.problems())).join("\n");
-            eventually(&format!("{from} reaches {to}"), || self.exchange(other, *to).ok() == Some(*from), state);
+            eventually(&format!("{from} reaches {to}"), || other.serve(&self.pod, *to).ok() == Some(*from), state);
         }
     }
 
-    fn exchange(&self, other: &Node, to: IpAddr) -> std::io::Result<IpAddr> {
+    /// Exchanges data between `client` and a server in this node's pod at `to`, and returns the address that the server has seen.
+    pub(super) fn serve(&self, client: &Namespace, to: IpAddr) -> std::io::Result<IpAddr> {
         let timeout = Duration::from_secs(3);
-        let listener = other.pod.run(move || TcpListener::bind((to, 0)))?;
+        let listener = self.pod.run(move || TcpListener::bind((to, 0)))?;
         let to = listener.local_addr()?;
-        let client = self.pod.run(move || TcpStream::connect_timeout(&to, timeout))?;
+        let client = client.run(move || TcpStream::connect_timeout(&to, timeout))?;
         // A byte makes sure that the handshake ends.
         (&client).write_all(&[7])?;
         nix::sys::socket::setsockopt(
