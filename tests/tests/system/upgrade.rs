@@ -2,4 +2,5 @@
 
 mod data;
 mod nodes;
+mod tunnels;
 mod versions;

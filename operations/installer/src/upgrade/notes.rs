@@ -3,6 +3,7 @@
 mod dns;
 mod load_balancers;
 mod objects;
+mod tunnels;
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
@@ -36,6 +37,18 @@ enum Affects {
 }
 
 static NOTES: &[Note] = &[
+    Note {
+        since: Version::new(0, 8, 0),
+        stops: true,
+        text: "VXLAN stays on --network-interface and uses no ExternalIP with it, so repair that network, or replace the flag with --node-ip, on",
+        affects: Affects::Output("tunnels", tunnels::outside_the_named_interface),
+    },
+    Note {
+        since: Version::new(0, 8, 0),
+        stops: false,
+        text: "an outside client that is routed through one node to another node's pod has the first node's address there, so check the ipBlocks of",
+        affects: Affects::Found(|client| Box::pin(tunnels::policies_with_ip_blocks(client))),
+    },
     Note {
         since: V0_7,
         stops: false,

@@ -127,6 +127,15 @@ self-fence)
         fi
     fi
     ;;
+tunnels)
+    echo list:
+    data_dir=$(cat "/etc/xebec/$role.data-dir" 2>/dev/null) || data_dir=/var/lib/xebec
+    cat "$data_dir/agent/network/nodes.json" 2>/dev/null || exit 0
+    echo
+    PATH=$PATH:/usr/sbin:/sbin
+    ip -o address | sed -n 's,^[0-9]*: \([^ ]*\) *inet6* \([^ /]*\).*,address \1 \2,p'
+    bridge fdb show | sed -n 's/.* dev xebec-vxlan6* dst \([^ ]*\).*/\1/p' | while read -r to; do echo "route $(ip -o route get "$to" || true)"; done
+    ;;
 records)
     echo list:
     # Only a service that runs has its data directory open.
