@@ -226,6 +226,7 @@ mod tests {
         let plan = crate::testbed::network("/agent".as_ref(), &["10.42.3.0/24"]);
         let plan = Plan::new(&plan).expect("valid");
         let link = |index, name: &str, bridge: Option<u32>| Link {
+            binding: Default::default(),
             index,
             name: name.to_owned(),
             up: true,
@@ -237,6 +238,7 @@ mod tests {
         };
         let address = |device, text: &str| Address { device, address: text.parse().expect("an address") };
         let route = |to: &str| crate::kernel::netlink::Route {
+            source: None,
             to: to.parse().expect("a network"),
             via: None,
             device: Some(2),
