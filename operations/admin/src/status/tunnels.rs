@@ -1,6 +1,6 @@
 //! Tells where the VXLAN tunnel between nodes is exposed. It does no I/O.
 //!
-//! Only `xebec status` judges this, and no machine's own checks, so it holds up no installation and no upgrade of any version.
+//! Only `xebec status` evaluates this, and no machine's own checks, so it holds up no installation and no upgrade of any version.
 
 use cluster_settings::ClusterSettings;
 use health::Problem;
