@@ -13,6 +13,7 @@ const UNSTABLE: [(&str, &[&str]); 2] = [
         "xebec import", "xebec migrate", "--load-balancer-pool", "--gateway-api", "--oidc-*", "--authentication-config",
         "--authentication-token-webhook-*", "--authorization-config", "--authorization-webhook-*", "--audit-webhook-*",
         "--selinux", "--offline-*", "xebec check", "xebec uninstall", "xebec envtest", "xebec report", "xebec explain-connection",
+        "--disable-firewall-rules",
     ]),
     ("experimental", &[
         "--self-fence", "--embedded-registry", "xebec token rotate-server", "xebec secrets-encrypt rotate-root-key",

@@ -37,6 +37,9 @@ pub struct NodeArgs {
     /// Open NodePorts only at the node's addresses in these ranges, or with "primary" only at its InternalIPs [default: all addresses].
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub nodeport_addresses: Vec<node::NodePortAddresses>,
+    /// Add no rules for pods to the host's iptables or firewalld, and remove those that were added.
+    #[arg(long)]
+    pub disable_firewall_rules: bool,
     /// Stop this node's replaceable pods when no master has been reachable for as long as the cluster waits before it replaces
     /// them, so that their replacements can start safely, including those of StatefulSets. If that fails, the kernel's
     /// softdog resets the machine.
@@ -93,6 +96,7 @@ impl NodeArgs {
         config.proxy_healthz_port = self.proxy_healthz_port;
         config.proxy_mode = self.proxy_mode.into();
         config.node_port_addresses.clone_from(&self.nodeport_addresses);
+        config.firewall_rules = !self.disable_firewall_rules;
         config.self_fence = self.self_fence;
         config.offline_key_file = self.offline_start.then(|| self.offline_key_file.clone());
     }

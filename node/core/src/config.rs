@@ -188,6 +188,8 @@ pub struct AgentConfig {
     pub dns: bool,
     /// Whether to announce the addresses of LoadBalancer Services.
     pub load_balancer: bool,
+    /// Whether to add rules for pods to the host's firewall.
+    pub firewall_rules: bool,
     /// The packet filter, nftables or iptables, for which the service proxy writes its rules.
     pub proxy_mode: ProxyMode,
     /// The addresses at which NodePorts are open; all if it is empty.
@@ -265,6 +267,7 @@ impl AgentConfig {
             embedded_registry: false,
             dns: true,
             load_balancer: true,
+            firewall_rules: true,
             proxy_mode: ProxyMode::default(),
             node_port_addresses: Vec::new(),
             kubelet: KubeletConfig::default(),

@@ -120,6 +120,8 @@ pub struct Config {
     pub pod_network: bool,
     /// Whether the CNI plugin `bandwidth` is installed.
     pub has_bandwidth_plugin: bool,
+    /// Whether to add rules for pods to the host's firewall.
+    pub firewall_rules: bool,
     /// Whether to run the service proxy.
     pub service_proxy: bool,
     /// Whether to enforce NetworkPolicies.

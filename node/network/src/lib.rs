@@ -49,11 +49,12 @@ pub use dns::{
 };
 pub use error::NetworkError;
 pub use family::IpFamily;
-pub use kernel::iptables::iptables_drops_input;
 pub use kernel::modules::missing_modules;
 pub use kernel::netns::{DIRECTORY as NETNS_DIR, prepare as prepare_netns_dir};
 pub use local_node::LocalNode;
-pub use pod_network::{CNI_RESULTS, PROBE_LEASE_HOLDER, cni_conf_dir, passed_denials};
+pub use pod_network::{
+    CNI_RESULTS, FIRST_PROBE, PROBE_LEASE_HOLDER, cni_conf_dir, final_drops, firewalld_command, passed_drops,
+};
 pub use policy::{Denied, NotEnforced, PolicyGate};
 pub use preflight::{Preflight, PreflightProblem};
 pub use proxy::{HostPort, ProxyMode};

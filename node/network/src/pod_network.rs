@@ -16,7 +16,6 @@ mod firewall;
 mod firewalld;
 #[cfg(test)]
 mod kernel_tests;
-mod placement;
 mod plan;
 mod probe_leases;
 mod probe_pod;
@@ -32,10 +31,11 @@ use std::path::{Path, PathBuf};
 pub(crate) use crate::config::BRIDGE;
 pub(crate) use cleanup::remove;
 pub(crate) use firewall::add_iptables_hint;
+pub use firewall::{final_drops, firewalld_command, passed_drops};
 use ipnet::IpNet;
-pub use placement::passed_denials;
 pub use probe_leases::HOLDER as PROBE_LEASE_HOLDER;
-pub(crate) use probes::Probes;
+pub use probes::FIRST_PROBE;
+pub(crate) use probes::{FORWARDING, Probes};
 #[cfg(any(test, feature = "testbed"))]
 pub use reconcile::configure;
 pub(crate) use reconcile::{run, run_without_bridge};
@@ -62,6 +62,8 @@ pub struct NetworkConfig {
     pub cni_results: PathBuf,
     /// Whether the CNI plugin `bandwidth` is installed.
     pub has_bandwidth_plugin: bool,
+    /// Whether to add rules for pods to the host's firewall.
+    pub firewall_rules: bool,
 }
 
 impl NetworkConfig {
@@ -75,6 +77,7 @@ impl NetworkConfig {
             dns: config.dns,
             cni_results: CNI_RESULTS.into(),
             has_bandwidth_plugin: config.has_bandwidth_plugin,
+            firewall_rules: config.firewall_rules,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The addresses of the probe pods that accept connections: this node's, and those that other nodes have named (ADR 0167).
 //!
-//! Nodes name them in their answers to the probes of paths. So a node of version 0.6, or one whose agent is down, has none.
+//! Nodes name them in their answers to the probes of paths. So a node whose agent is down has none.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -220,7 +220,15 @@ impl Shared {
             let mtu = |observed: &_| crate::routes::pod_mtu(&config, observed);
             let (health, gate) = (&self.network.health, &self.network.policy_gate);
             let (agent, directory) = (&*self.network.agent, &*self.probe_pods);
-            let probes = Probes { config: &config, network: &network, health, agent, directory };
+            let probes = Probes {
+                config: &config,
+                network: &network,
+                health,
+                agent,
+                directory,
+                routes: self.published.subscribe(),
+                balancing: &self.balancing,
+            };
             tokio::select! {
                 ended = pod_network::run(&network, &mtu, check, firewall_check) => ended,
                 () = probes.run() => Ok(()),

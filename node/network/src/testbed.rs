@@ -28,6 +28,7 @@ pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
         dns: true,
         cni_results: agent_dir.to_owned(),
         has_bandwidth_plugin: false,
+        firewall_rules: true,
     }
 }
 

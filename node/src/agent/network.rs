@@ -68,6 +68,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
             cluster_domain: config.cluster_domain.clone(),
             pod_network,
             has_bandwidth_plugin,
+            firewall_rules: config.firewall_rules,
             proxy_mode: config.proxy_mode,
             node_port_addresses: config.node_port_addresses.clone(),
             proxy_healthz_port: config.proxy_healthz_port,

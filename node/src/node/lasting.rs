@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use health::Problem;
 use node_core::api;
+use node_network::FIRST_PROBE;
 
 use super::readiness::affects_readiness;
 
@@ -25,7 +26,9 @@ pub(super) struct Lasting {
 impl Lasting {
     /// Returns the problems to publish now. Those that make the node NotReady have their own grace period, and are not held back here.
     pub(super) fn update(&mut self, problems: &[Problem], now: Instant) -> Vec<Problem> {
-        let (required, others): (Vec<_>, Vec<_>) = problems.iter().cloned().partition(affects_readiness);
+        // A pending probe is no problem of the cluster. If it fails, another check does.
+        let problems = problems.iter().filter(|problem| problem.check != FIRST_PROBE);
+        let (required, others): (Vec<_>, Vec<_>) = problems.cloned().partition(affects_readiness);
         [required.as_slice(), self.sample(&others, now)].concat()
     }
 
@@ -66,9 +69,9 @@ mod tests {
         let mut lasting = Lasting::default();
         let start = Instant::now();
         let steps: [(u64, &[&str], &[&str]); 13] = [
-            (0, &["a", "flaps"], &[]),
-            (1, &["a", "dns"], &["dns at 1"]),
-            (10, &["a", "flaps"], &["a at 10"]),
+            (0, &["a", "flaps", FIRST_PROBE], &[]),
+            (1, &["a", "dns", FIRST_PROBE], &["dns at 1"]),
+            (10, &["a", "flaps", FIRST_PROBE], &["a at 10"]),
             (11, &["a"], &["a at 10"]),
             (20, &["a", "b", api::CHECK], &["a at 10"]),
             (30, &["a", "b", api::CHECK], &["a at 10"]),

@@ -8,6 +8,7 @@ mod local;
 mod masters;
 mod nodes;
 mod output;
+mod probes;
 mod redundancy;
 mod rows;
 mod settings;
@@ -29,16 +30,18 @@ use crate::errors::{describe, is_forbidden};
 use crate::{Output, certificate};
 use local::Local;
 pub use nodes::{list as nodes, list_cached as cached_nodes};
+pub use probes::is_unprobed;
 pub use rows::all as rows;
 
 /// The timeout after which a server that has not responded counts as not ready.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the problems that the health checks of this machine's own service report, each as `check: cause. Fix: …`.
+/// Returns the problems that the health checks of this machine's own service report, and its pending probes, each as
+/// `check: cause. Fix: …`.
 pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
     let mut problems = Problems::default();
-    Local::ask(cluster, &mut problems).await;
-    problems.0.into_iter().map(|(_, problem)| problem.to_string()).collect()
+    let local = Local::ask(cluster, &mut problems).await;
+    problems.0.into_iter().chain(local.pending).map(|(_, problem)| problem.to_string()).collect()
 }
 
 /// Returns whether the master that the kubeconfig names says that it is ready.
@@ -135,6 +138,7 @@ impl Status {
     pub async fn gather(cluster: &ClusterAccess) -> Result<(Self, Option<Client>)> {
         let mut status = Self::default();
         let local = Local::ask(cluster, &mut status.problems).await;
+        status.notes.extend(local.pending.iter().map(|(who, pending)| format!("On {who}, {}.", pending.cause)));
         if local.expects_no_api(cluster) {
             status.summary = local.summary().to_owned();
             return Ok((status, None));
@@ -192,6 +196,7 @@ impl Status {
         }
         if let Some(nodes) = &self.nodes {
             masters::add_retired(self.masters.as_deref().unwrap_or_default(), nodes, problems);
+            self.notes.extend(probes::note(nodes));
             nodes::add_problems(nodes, |name| local.has_problems_of_node(name), problems);
             self.notes.extend(nodes::notes(nodes));
         }

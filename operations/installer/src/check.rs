@@ -84,7 +84,7 @@ impl Options {
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 14] = [
     (K3S, k3s::check),
     ("flags", flags),
     ("programs", programs),
@@ -97,13 +97,12 @@ const CHECKS: [(&str, Check); 15] = [
     ("selinux", selinux),
     ("address", address),
     ("ports", ports::check),
-    ("firewall", firewall::check),
     ("paths", paths::check),
     ("disk", disk),
 ];
 
-/// Runs all preflight checks and prints the failures; with `all` it also prints the checks that pass. Returns an error if any failure is
-/// fatal.
+/// Runs all preflight checks and prints the failures; with `all` it also prints the checks that pass, and what a firewall must
+/// accept. Returns an error if any failure is fatal.
 pub async fn report(options: Options, all: bool) -> Result<()> {
     report_some(options, all, |_| true).await
 }
@@ -138,6 +137,9 @@ pub async fn report_some(mut options: Options, all: bool, counts: impl Fn(&str) 
             let level = if is_fatal { "ERROR" } else { "warning" };
             println!("{level:8} {name}: {what}\n         fix: {fix}");
         }
+    }
+    if all {
+        print!("{}", firewall::report(&options).await);
     }
     ensure!(errors.is_empty(), "this machine is not ready: {}", errors.join(", "));
     Ok(())

@@ -9,4 +9,5 @@ mod hosts;
 mod own;
 mod pod_ips;
 mod policies;
+mod probes;
 mod service_cidrs;

@@ -1,5 +1,6 @@
-//! Tests of upgrades from released versions: of their data, their nodes and their masters.
+//! Tests of upgrades from released versions: of their data, their firewalls, their nodes and their masters.
 
 mod data;
+mod firewalls;
 mod nodes;
 mod versions;

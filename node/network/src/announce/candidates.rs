@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use health::Problem;
 
+use crate::pod_network::{FIRST_PROBE, FORWARDING};
 use crate::services::{Endpoint, ServiceInfo, ServiceState};
 
 // The parts of a penalty. Nodes of all versions compare the sums, so the numbers must stay.
@@ -14,6 +15,9 @@ const ALL_ENDPOINTS_UNREACHABLE: u8 = 4;
 /// The penalty that makes a node a worse candidate for announcing an address while it reaches no master. Such a node receives no updates,
 /// so the endpoints that it knows may be gone.
 pub(super) const WITHOUT_MASTERS: u8 = 16;
+/// The penalty for failed probes. Such a node takes no address from another, but still keeps its own through a restart, because a
+/// firewall that drops the probes may pass the Service's traffic.
+const PROBES_FAIL: u8 = 24;
 pub(super) const NOT_FORWARDING: u8 = 32;
 
 /// How suitable this node is for holding an address of the load balancer pool.
@@ -22,9 +26,9 @@ pub(super) struct Fitness {
     /// A score of the problems that this node would have in serving the load balancer address, such as unreachable endpoints. It is 0 if
     /// there are none, and a node with a lower score is preferred.
     pub(super) penalty: u8,
-    /// Whether all of the Service's endpoints on this node are terminating. The node then keeps a load balancer address that it already
-    /// holds, for the sake of their open connections, but does not take the address over from another node.
-    pub(super) is_draining: bool,
+    /// Whether the node keeps the address if it holds it, but does not take it over from another node. That is so until its first probe
+    /// has ended, and while all of the Service's endpoints on it are terminating, for the sake of their open connections.
+    pub(super) only_keeps: bool,
 }
 
 /// The load balancer pool addresses that this node is eligible to announce. Each maps to one of the Services that use the address, and to a
@@ -74,11 +78,12 @@ impl OwnState<'_> {
     fn fitness(&self, service: &ServiceInfo, mut endpoints: Vec<&Endpoint>) -> Option<Fitness> {
         let fails = |checks: &[&str]| self.problems.iter().any(|problem| checks.contains(&&*problem.check));
         let mut penalty = WITHOUT_MASTERS * u8::from(!self.is_synced || fails(&["api-server", "node"]))
+            + PROBES_FAIL * u8::from(fails(&[FORWARDING]))
             + NOT_FORWARDING * u8::from(fails(&["proxy", "proxy-task", "pod-network", "routes"]));
         if service.external_local {
             endpoints.retain(|e| (e.ready || e.serving && e.terminating) && e.node.as_deref() == Some(self.name));
-            let is_draining = endpoints.iter().all(|e| !e.ready);
-            return (!endpoints.is_empty()).then_some(Fitness { penalty, is_draining });
+            let only_keeps = endpoints.iter().all(|e| !e.ready) || fails(&[FIRST_PROBE]);
+            return (!endpoints.is_empty()).then_some(Fitness { penalty, only_keeps });
         }
         endpoints.retain(|e| e.ready);
         let nodes = endpoints.iter().filter_map(|e| e.node.as_ref());
@@ -87,6 +92,6 @@ impl OwnState<'_> {
             lost if lost < endpoints.len() => MOST_ENDPOINTS_UNREACHABLE,
             _ => ALL_ENDPOINTS_UNREACHABLE,
         };
-        Some(Fitness { penalty, is_draining: false })
+        Some(Fitness { penalty, only_keeps: fails(&[FIRST_PROBE]) })
     }
 }

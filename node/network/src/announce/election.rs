@@ -97,7 +97,7 @@ impl Candidacy {
     /// Returns whether this node may take a load balancer address from the node that holds it. `penalty` is that holder's score of
     /// unsuitability, which must be higher than this node's. A node that reaches no master never takes an address from its holder.
     fn may_preempt(&self, penalty: u8) -> bool {
-        self.fitness.penalty < penalty.min(WITHOUT_MASTERS) && !self.fitness.is_draining
+        self.fitness.penalty < penalty.min(WITHOUT_MASTERS) && !self.fitness.only_keeps
     }
 
     fn is_held(&self) -> bool {

@@ -200,6 +200,34 @@ fn load_balancer_ip_moves_to_another_node_when_its_node_is_disconnected_or_stops
 }
 
 #[test]
+fn load_balancer_ip_leaves_a_node_that_forwards_nothing_for_one_whose_probes_have_passed() {
+    if let Some(reason) = missing(&["ip"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let (client, nodes) = lan();
+    let services = Arc::new(ServiceCache::empty());
+    put_service(&services, "Cluster");
+    let stop = CancellationToken::new();
+    let _running = stop.clone().drop_guard();
+    let start = |node: usize, failing| {
+        let pool = pool(NAMES[node], &services, std::path::Path::new("/nonexistent"));
+        let check = pool.health.check(failing, "");
+        check.fail("a probe");
+        let kill = stop.clone();
+        spawn_on(&nodes[node], async move { _ = kill.run_until_cancelled(run(pool, &CancellationToken::new())).await });
+        check
+    };
+    start(0, "forwarding");
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+    let first_probe = start(1, "first-probe");
+    // Advertisements for longer than the delay of a takeover.
+    (0..3).for_each(|_| stays_at_first_node(&client, 25, ADVERTISEMENTS));
+    first_probe.pass();
+    let has_moved = || ADDRESSES.iter().all(|address| resolve(&client, address) == 1);
+    within(Duration::from_secs(40), "the addresses move", || has_moved().then_some(()));
+}
+
+#[test]
 fn load_balancer_ip_moves_to_the_node_of_the_endpoint_with_external_traffic_policy_local() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);

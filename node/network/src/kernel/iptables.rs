@@ -75,7 +75,7 @@ async fn change(family: IpFamily, verb: &str, [table, chain, rule]: [&str; 3]) -
 }
 
 /// Returns whether a chain that Xebec does not own has a rule, given as table, chain and rule.
-pub(crate) async fn has(family: IpFamily, rule: [&str; 3]) -> Result<bool, NetworkError> {
+async fn has(family: IpFamily, rule: [&str; 3]) -> Result<bool, NetworkError> {
     Ok(change(family, "-C", rule).await?.status.success())
 }
 
@@ -165,7 +165,7 @@ impl<'a> Saved<'a> {
     }
 
     /// Returns the indexes at which a chain has a rule.
-    pub(crate) fn positions(&self, [table, chain, rule]: [&str; 3]) -> Vec<usize> {
+    fn positions(&self, [table, chain, rule]: [&str; 3]) -> Vec<usize> {
         let all = self.rules(table, chain).iter().enumerate();
         all.filter(|(_, found)| found.replace('"', "") == rule).map(|(index, _)| index).collect()
     }
@@ -255,18 +255,13 @@ pub(crate) fn target(rule: &str) -> Option<&str> {
 }
 
 /// The target of a rule that matches every packet.
-pub(crate) fn unconditional_target(rule: &str) -> Option<&str> {
+fn unconditional_target(rule: &str) -> Option<&str> {
     let rest = match rule.strip_prefix("-m comment --comment ") {
         Some(quoted) if quoted.starts_with('"') => quoted[1..].split_once("\" ")?.1,
         Some(word) => word.split_once(' ')?.1,
         None => rule,
     };
     rest.strip_prefix("-j ")?.split(' ').next()
-}
-
-/// Whether the chain `INPUT` drops or rejects what no rule accepts. `saved` is the output of `iptables-save -t filter`.
-pub fn iptables_drops_input(saved: &str) -> bool {
-    saved.contains(":INPUT DROP") || Saved::parse(saved).catch_all("INPUT").is_some()
 }
 
 /// Inserts a rule at the top of a chain that Xebec does not own, unless the chain has it already.

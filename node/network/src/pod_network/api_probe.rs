@@ -11,7 +11,7 @@ use health::Check;
 use tokio::net::TcpSocket;
 use tokio::time::Instant;
 
-use super::BRIDGE;
+use super::firewall::{INPUT, advice};
 use super::plan::Subnet;
 use super::probe_pod::{socket, try_connection};
 use super::probes::FAILURE_THRESHOLD;
@@ -65,11 +65,7 @@ impl Verdict {
         match self {
             Self::PodNetwork => (
                 format!("pods cannot connect to the Service kubernetes at {target}, although the node can: {error}"),
-                format!(
-                    "let the host's firewall accept packets from {} on {BRIDGE}; `xebec check` prints the commands for a firewall \
-                     that drops by default, and `nft list ruleset` shows single rules that drop",
-                    subnet.cluster_cidr
-                ),
+                advice(INPUT, &[subnet.cluster_cidr]),
             ),
             Self::Endpoints => (
                 format!("neither pods nor the node can connect to the Service kubernetes at {target}: {error}"),

@@ -22,7 +22,7 @@ pub(super) async fn reconcile(handle: &Handle, ips: &[IpAddr], is_served: bool) 
     for &ip in ips {
         let address = Address { device: LOOPBACK, address: ip.into() };
         let (changed, action) = match (is_served, found.contains(&address)) {
-            (true, false) => (add(handle, ip).await, "add"),
+            (true, false) => (extra_address(handle, LOOPBACK, ip, LABEL, FOREVER).replace().execute().await, "add"),
             (false, true) => (address.remove(handle).await, "remove"),
             _ => continue,
         };
@@ -30,17 +30,4 @@ pub(super) async fn reconcile(handle: &Handle, ips: &[IpAddr], is_served: bool) 
         tracing::info!(%ip, action, "changed the cluster DNS address on lo");
     }
     Ok(())
-}
-
-/// Marks those of the addresses that the node already has as Xebec's. Version 0.6 has not, and the kernel would send from them.
-pub(super) async fn mark(handle: &Handle, ips: &[IpAddr]) -> Result<(), NetworkError> {
-    let found = addresses(handle).await?;
-    for &ip in ips.iter().filter(|ip| found.contains(&Address { device: LOOPBACK, address: (**ip).into() })) {
-        add(handle, ip).await.map_err(step(format!("mark the cluster DNS address {ip} on lo")))?;
-    }
-    Ok(())
-}
-
-async fn add(handle: &Handle, ip: IpAddr) -> Result<(), rtnetlink::Error> {
-    extra_address(handle, LOOPBACK, ip, LABEL, FOREVER).replace().execute().await
 }

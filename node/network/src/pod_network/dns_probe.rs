@@ -14,21 +14,30 @@ use tokio::time::timeout;
 use super::probes::FAILURE_THRESHOLD;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+const OTHER_FIXES: &str = "Otherwise, reboot if k3s or kube-proxy has left rules here; if Docker publishes port 53, publish it at one address; \
+     if the Service kube-dns selects pods, check those, and let their NetworkPolicies admit the cluster CIDR";
 
 pub(super) struct DnsProbe {
     check: Check,
+    fix: String,
     query: Vec<u8>,
     failures: u32,
 }
 
 impl DnsProbe {
-    pub(super) fn new(check: Check, cluster_domain: &str) -> DnsProbe {
+    /// `rules` is the advice for the host's firewall.
+    pub(super) fn new(check: Check, cluster_domain: &str, rules: &str) -> DnsProbe {
         // The DNS neither forwards nor counts this query.
         let zone = Name::from_ascii(format!("{cluster_domain}.")).unwrap_or_else(|_| Name::root());
         let mut query = Message::query();
         query.add_query(Query::query(zone, RecordType::SOA));
         check.pass();
-        DnsProbe { check, query: query.to_vec().unwrap_or_default(), failures: 0 }
+        DnsProbe {
+            check,
+            fix: format!("{rules}. {OTHER_FIXES}"),
+            query: query.to_vec().unwrap_or_default(),
+            failures: 0,
+        }
     }
 
     pub(super) fn is_failing(&self) -> bool {
@@ -47,7 +56,8 @@ impl DnsProbe {
         };
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURE_THRESHOLD {
-            self.check.fail(format!("pods get no response from the cluster DNS at {server}: {error}"));
+            let cause = format!("pods get no response from the cluster DNS at {server}: {error}");
+            self.check.fail_with_fix(cause, &self.fix);
         }
     }
 
@@ -77,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn probe_fails_if_the_server_does_not_know_the_clusters_domain() {
         let health = health::Health::default();
-        let mut probe = DnsProbe::new(health.check("dns-from-pods", ""), "cluster.local");
+        let mut probe = DnsProbe::new(health.check("dns-from-pods", ""), "cluster.local", "");
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         for (code, fails) in [
             (ResponseCode::NXDomain, true),

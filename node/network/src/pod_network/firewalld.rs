@@ -12,6 +12,7 @@ use ipnet::IpNet;
 use node_io::find_program;
 use tokio::process::Command;
 
+use super::firewall::firewalld_command;
 use super::plan::Plan;
 use crate::error::NetworkError;
 use crate::kernel::nft;
@@ -64,7 +65,8 @@ pub(super) async fn reconcile(plan: &Plan, agent_dir: &Path) -> Result<(), Netwo
             continue;
         }
         change(&format!("--add-source={cidr}")).await?;
-        tracing::info!(%cidr, "added the pods to firewalld's zone trusted");
+        let fix = firewalld_command(&[cidr]);
+        tracing::info!(%cidr, fix, "added the pods to firewalld's zone trusted, which each reload undoes for a moment");
         let mut sources = added(agent_dir);
         sources.insert(cidr.to_string());
         let text = Vec::from_iter(sources).join("\n");
@@ -79,7 +81,10 @@ pub(super) async fn remove(agent_dir: &Path) -> Result<(), NetworkError> {
     let sources = added(agent_dir);
     if !sources.is_empty() && is_active().await {
         for cidr in sources {
-            change(&format!("--remove-source={cidr}")).await?;
+            // The administrator may have made it permanent since.
+            if !firewall_cmd(&["--permanent", ZONE, &format!("--query-source={cidr}")]).await?.status.success() {
+                change(&format!("--remove-source={cidr}")).await?;
+            }
         }
     }
     let _ = std::fs::remove_file(agent_dir.join(ADDED));

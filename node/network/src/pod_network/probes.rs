@@ -11,22 +11,25 @@ use futures::future::join_all;
 use health::{Check, Health};
 use rtnetlink::Handle;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::NetworkConfig;
 use super::api_probe::ApiProbe;
 use super::dns_probe::DnsProbe;
+use super::firewall::{FORWARD, INPUT, advice};
 use super::plan::{Plan, nth_address};
 use super::probe_leases::Leases;
 use super::probe_pod::{DEVICES, ProbePod, namespace_error, socket, try_connection};
 use super::traffic_probe::{Target, Traffic, Way};
+use super::{NetworkConfig, sysctls};
 use crate::agent::{HostPort, NodeAgent, reference};
 use crate::config::Config;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Observed, connect};
 use crate::probe_directory::ProbeDirectory;
+use crate::routes::{Balancing, Published};
 use crate::services::Protocol;
 
 const PERIOD: Duration = Duration::from_secs(20);
@@ -37,11 +40,14 @@ pub(super) const FAILURE_THRESHOLD: u32 = 5;
 const HTTPS_PORT: u16 = 443;
 const DNS_PORT: u16 = 53;
 
-const DNS_FIX: &str = "let the host's firewall accept port 53 from pods; reboot if k3s or kube-proxy has left rules here; \
-     if Docker publishes port 53, publish it at one address; \
-     if the Service kube-dns selects pods, check those, and let their NetworkPolicies admit the cluster CIDR";
-const TRAFFIC_FIX: &str = "let the firewalls of these nodes forward the cluster CIDR, for which `xebec check` prints commands; \
-     look for single denials (`iptables -S`) and for routing rules of a VPN (`ip rule`); \
+/// The check that is pending from the agent's start until the probes have passed, or one of their checks has failed.
+pub const FIRST_PROBE: &str = "first-probe";
+/// The check that fails if this node itself is known not to forward packets.
+pub(crate) const FORWARDING: &str = "forwarding";
+
+const FIRST_FIX: &str =
+    "wait; if this lasts, let the firewalls between the nodes pass UDP port 8472, or 51820 with WireGuard";
+const TRAFFIC_FIXES: &str = "The other nodes need them too. Otherwise, look for routing rules of a VPN (`ip rule`); \
      with plain routes, try `xebec cluster settings --set network-backend=vxlan`";
 
 /// What the probes need from the node.
@@ -51,6 +57,10 @@ pub(crate) struct Probes<'a> {
     pub(crate) health: &'a Health,
     pub(crate) agent: &'a dyn NodeAgent,
     pub(crate) directory: &'a ProbeDirectory,
+    /// Tells whether the paths to the other nodes have been probed.
+    pub(crate) routes: watch::Receiver<Option<Published>>,
+    /// Publishes whether this node is not probed.
+    pub(crate) balancing: &'a watch::Sender<Balancing>,
 }
 
 /// The probe pod that connects, and the one that accepts. Other nodes and the service proxy know the latter while this lives.
@@ -67,7 +77,7 @@ struct Checks {
     api: ApiProbe,
     dns: DnsProbe,
     traffic: Traffic,
-    traffic_check: Check,
+    forwarding: Check,
 }
 
 impl Probes<'_> {
@@ -77,38 +87,78 @@ impl Probes<'_> {
             return std::future::pending().await;
         };
         let api = SocketAddr::new(nth_address(*services, 1), HTTPS_PORT);
+        let cidrs = &self.network.cluster_cidrs;
+        let first = self.health.check(FIRST_PROBE, FIRST_FIX);
+        first.pending("the probes of the pod network are pending");
         let mut checks = Checks {
             api: ApiProbe::new(self.health.check("api-from-pods", ""), api),
-            dns: DnsProbe::new(self.health.check("dns-from-pods", DNS_FIX), &self.config.cluster_domain),
+            dns: DnsProbe::new(
+                self.health.check("dns-from-pods", ""),
+                &self.config.cluster_domain,
+                &advice(INPUT, cidrs),
+            ),
             traffic: Traffic::new(&self.config.node_name),
-            traffic_check: self.health.check("pod-traffic", TRAFFIC_FIX),
+            forwarding: self.health.check(FORWARDING, ""),
         };
-        checks.traffic_check.pass();
+        let traffic = self.health.check("pod-traffic", "");
+        traffic.pass();
+        let traffic_fix = format!("{}. {TRAFFIC_FIXES}", advice(FORWARD, cidrs));
         let (mut pods, mut errors, mut pause) = (None, 0_u32, RETRY);
         loop {
             sleep(pause).await;
+            // The other nodes name their probe pods in their answers.
+            let knows_paths = self.routes.borrow().as_ref().is_some_and(|routes| routes.is_settled);
             let outcome = self.round(&plan, api.ip(), &mut pods, &mut checks).await;
-            if outcome.is_err() || pods.is_none() {
+            let is_unprobed = outcome.is_ok() && pods.is_none();
+            self.balancing.send_if_modified(|own| std::mem::replace(&mut own.is_unprobed, is_unprobed) != is_unprobed);
+            if outcome.is_err() || is_unprobed {
                 pods = None;
                 checks.api.pass();
                 checks.dns.pass();
+                checks.forwarding.pass();
                 checks.traffic = Traffic::new(&self.config.node_name);
             }
             errors = if outcome.is_err() { errors.saturating_add(1) } else { 0 };
-            match outcome.err().filter(|_| errors >= FAILURE_THRESHOLD) {
-                Some(error) => checks.traffic_check.fail_with_fix(
+            match outcome {
+                Err(error) if errors >= FAILURE_THRESHOLD => traffic.fail_with_fix(
                     format_args!("the pod network is not being probed: {error}"),
                     "see the checks pod-network and disk",
                 ),
-                None => checks.traffic_check.record_causes(checks.traffic.cause()),
+                _ => traffic.fail_each(checks.traffic.cause().map(|cause| (cause, &traffic_fix))),
             }
-            let is_failing = checks.api.is_failing() || checks.dns.is_failing() || checks.traffic.is_undecided();
-            pause = if is_failing || (1..FAILURE_THRESHOLD).contains(&errors) { RETRY } else { PERIOD };
+            let is_failing = checks.api.is_failing() || checks.dns.is_failing();
+            let has_passed = knows_paths && errors == 0 && !is_failing && !checks.traffic.is_failing();
+            if has_passed || self.fails(&["api-from-pods", "dns-from-pods", "pod-traffic"]) {
+                first.pass();
+            }
+            let is_awaited = !first.passes() && self.reaches_master();
+            let is_undecided = checks.traffic.is_undecided() || (1..FAILURE_THRESHOLD).contains(&errors);
+            pause = if is_failing || is_awaited || is_undecided { RETRY } else { PERIOD };
         }
     }
 
+    fn fails(&self, checks: &[&str]) -> bool {
+        self.health.problems().iter().any(|problem| checks.contains(&problem.check.as_str()))
+    }
+
+    /// Returns why this node forwards nothing, with the fix. The probes alone miss a closed interface, because they do not arrive on it.
+    fn forwarding_problem(&self, observed: &Observed, traffic: &Traffic) -> Option<(String, String)> {
+        let own = IpFamily::V4.address(&self.config.node_ips);
+        let assigned = observed.addresses.iter().find(|one| Some(one.address.addr()) == own);
+        if let Some(link) = assigned.and_then(|assigned| observed.link(assigned.device))
+            && IpFamily::V4.cidr(&self.network.pod_cidrs).is_some()
+            && sysctls::is_not_forwarding(&link.name)
+        {
+            let fix =
+                format!("run `sysctl net/ipv4/conf/{}/forwarding=1`, and correct what has turned it off", link.name);
+            return Some((format!("forwarding is off on {}, so nothing reaches pods through it", link.name), fix));
+        }
+        let cause = "this node forwards nothing between its pods, so it leaves pool addresses to other nodes";
+        traffic.fails_locally().then(|| (cause.to_owned(), "see the check pod-traffic".to_owned()))
+    }
+
     fn reaches_master(&self) -> bool {
-        self.health.problems().iter().all(|problem| problem.check != "api-server")
+        !self.fails(&["api-server"])
     }
 
     /// Returns the address at which the service proxy leads to the probe pod. No Service gets the first one of a range.
@@ -170,6 +220,7 @@ impl Probes<'_> {
         for (target, outcome) in targets.into_iter().zip(outcomes) {
             checks.traffic.record(target, outcome.is_ok(), Instant::now());
         }
+        checks.forwarding.fail_each(self.forwarding_problem(&observed, &checks.traffic));
         if let Some(message) = message {
             // As in the kubelet's Events, the name stands for the uid.
             let mut node = reference("Node", "", &self.config.node_name, &self.config.node_name);

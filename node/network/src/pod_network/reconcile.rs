@@ -34,7 +34,6 @@ pub(crate) async fn run(
     firewall_check: &Check,
 ) -> Result<(), NetworkError> {
     let mut reconciler = Reconciler::new(config, pod_mtu)?;
-    dns_addresses::mark(&reconciler.handle, &config.cluster_dns).await?;
     let mut links = LinkWatch::new()?;
     loop {
         let begun = Instant::now();
@@ -55,7 +54,6 @@ pub(crate) async fn run(
 /// Reconciles only IP forwarding and the cluster DNS addresses, for a node without a podCIDR or whose pod network another provider sets up.
 pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result<(), NetworkError> {
     let handle = connect()?;
-    dns_addresses::mark(&handle, &config.cluster_dns).await?;
     loop {
         let round = async {
             config.families().into_iter().try_for_each(sysctls::allow_routing)?;
@@ -159,9 +157,14 @@ impl<'a> Reconciler<'a> {
         if self.firewall_due {
             let mut problems = Vec::new();
             for subnet in &self.plan.subnets {
-                problems.extend(firewall::reconcile(subnet).await?);
+                if self.config.firewall_rules {
+                    problems.extend(firewall::reconcile(subnet).await?);
+                } else {
+                    firewall::remove(subnet.family).await?;
+                }
             }
-            (self.firewall_problems, self.firewall_due) = (problems, false);
+            self.firewall_problems = problems;
+            self.firewall_due = false;
         }
         Ok(())
     }
@@ -169,7 +172,11 @@ impl<'a> Reconciler<'a> {
     async fn firewalld(&mut self) -> Result<(), NetworkError> {
         self.firewalld_due |= self.firewalld.take() > 0;
         if self.firewalld_due {
-            firewalld::reconcile(&self.plan, &self.config.agent_dir).await?;
+            if self.config.firewall_rules {
+                firewalld::reconcile(&self.plan, &self.config.agent_dir).await?;
+            } else {
+                firewalld::remove(&self.config.agent_dir).await?;
+            }
             self.firewalld_due = false;
         }
         Ok(())

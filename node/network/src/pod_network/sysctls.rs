@@ -71,6 +71,11 @@ fn keep_router_advertisements() -> Result<(), NetworkError> {
     Ok(())
 }
 
+/// Returns whether the kernel drops the IPv4 packets that arrive on `device` for another host or a pod. IPv6 has no such switch.
+pub(super) fn is_not_forwarding(device: &str) -> bool {
+    is(&format!("net/ipv4/conf/{device}/forwarding"), "0")
+}
+
 fn is(name: &str, value: &str) -> bool {
     std::fs::read_to_string(Path::new("/proc/sys").join(name)).is_ok_and(|now| now.trim() == value)
 }

@@ -122,6 +122,16 @@ impl Traffic {
         self.streaks.values().any(|streak| streak.count < FAILURE_THRESHOLD)
     }
 
+    /// Returns whether a target has failed in its last attempt.
+    pub(super) fn is_failing(&self) -> bool {
+        !self.streaks.is_empty()
+    }
+
+    /// Returns whether the pods of this node do not even reach each other. No other machine can be the cause of that.
+    pub(super) fn fails_locally(&self) -> bool {
+        self.streaks.iter().any(|(target, streak)| target.way == Way::SameNode && streak.counts())
+    }
+
     /// Returns the cause for the check, if it fails.
     pub(super) fn cause(&self) -> Option<String> {
         let failing = self.streaks.iter().filter(|(_, streak)| streak.counts());

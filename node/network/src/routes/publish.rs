@@ -29,6 +29,7 @@ const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const UNUSABLE: &str = "xebec.io/unusable-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
+const UNPROBED: &str = "xebec.io/network-unprobed";
 const CONDITION: &str = "PodNetworkDegraded";
 /// The maximum number of unreachable nodes that are named in the Node condition about broken network paths.
 const MAX_NAMED: usize = 5;
@@ -72,7 +73,7 @@ impl Annotations {
     }
 }
 
-/// The information that this node publishes for the load balancer controller.
+/// The information that this node publishes for the load balancer controller, and for `xebec status`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Balancing {
     /// The addresses from the load balancer pool that this node currently announces as its own.
@@ -81,6 +82,8 @@ pub(crate) struct Balancing {
     pub(crate) unusable: BTreeSet<IpAddr>,
     /// Whether this node serves LoadBalancer Services at its InternalIP, even if a Service's status does not list that address.
     pub(crate) at_internal_ip: bool,
+    /// Whether this node's podCIDR has too few free addresses for the probe pods.
+    pub(crate) is_unprobed: bool,
 }
 
 impl Balancing {
@@ -92,6 +95,7 @@ impl Balancing {
             announced: announced.filter_map(|a| a.parse().ok()).collect(),
             unusable: unusable.filter_map(|a| a.parse().ok()).collect(),
             at_internal_ip: get(SERVED).is_some(),
+            is_unprobed: get(UNPROBED).is_some(),
         }
     }
 
@@ -101,6 +105,7 @@ impl Balancing {
             annotations[key] = json!((!addresses.is_empty()).then(|| cluster_settings::joined(addresses)));
         }
         annotations[SERVED] = json!(self.at_internal_ip.then_some("InternalIP"));
+        annotations[UNPROBED] = json!(self.is_unprobed.then_some("true"));
     }
 }
 
@@ -115,7 +120,7 @@ pub(crate) struct Published {
     pub(super) broken: Option<String>,
     /// Whether probing has reached a result for the network path to every other node. Until then, for example after a restart, the Node
     /// condition that reports broken paths is not cleared.
-    pub(super) is_settled: bool,
+    pub(crate) is_settled: bool,
 }
 
 impl Published {

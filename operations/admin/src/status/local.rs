@@ -22,6 +22,8 @@ pub struct Local {
     is_agent: bool,
     is_witness: bool,
     has_problems: bool,
+    /// The probes that have no result yet, each with its subject. They are no problems.
+    pub(super) pending: Vec<(String, Problem)>,
 }
 
 impl Local {
@@ -58,7 +60,9 @@ impl Local {
         {
             add_exit(service, problems);
         }
-        Self { report, is_agent, is_witness, has_problems: !problems.0.is_empty() }
+        let pending = Vec::from_iter(problems.0.iter().filter(|(_, problem)| is_pending(problem)).cloned());
+        problems.0.retain(|(_, problem)| !is_pending(problem));
+        Self { report, is_agent, is_witness, has_problems: !problems.0.is_empty(), pending }
     }
 
     /// Returns whether the kubeconfig is missing for a known reason: this machine is an agent or a witness, or has local problems. In that
@@ -95,8 +99,12 @@ impl Local {
 
     pub fn has_problems_of_node(&self, name: &str) -> bool {
         let own = self.report.as_ref().filter(|report| report.name == name);
-        own.and_then(|report| report.node.as_ref()).is_some_and(|problems| !problems.is_empty())
+        own.and_then(|report| report.node.as_ref()).is_some_and(|problems| !problems.iter().all(is_pending))
     }
+}
+
+fn is_pending(problem: &Problem) -> bool {
+    problem.check == node::FIRST_PROBE
 }
 
 /// Adds the end of the log of a service that does not respond because it keeps exiting.

@@ -12,7 +12,7 @@ use crate::k3s_files;
 
 pub const NAME: &str = "k3s";
 /// The checks whose failures are not shown beside this one's, because k3s causes them, and their fixes would mislead.
-pub const CONSEQUENCES: [&str; 3] = ["ports", "firewall", "network"];
+pub const CONSEQUENCES: [&str; 2] = ["ports", "network"];
 /// The bridge of flannel, which stays when k3s stops.
 const BRIDGE: &str = "cni0";
 const CONTAINERD: &str = "/run/k3s/containerd/containerd.sock";

@@ -24,6 +24,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long a service that has started is given to pass its health checks.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the first probes are waited for if nothing else is wrong. A closed tunnel port takes half a minute to show.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
 const STATE_POLL: Duration = Duration::from_secs(1);
 /// The interval at which the causes of a slow start are printed. A usual start finishes sooner, and prints none.
@@ -112,8 +114,23 @@ pub async fn outcome(role: &Role) -> Result<String> {
         Service::WITNESS => witness(role).await?,
         _ => agent(role).await?,
     };
-    show_problems(&role.data_dir).await;
+    if show_problems(&role.data_dir).await && is_probed(role).await {
+        say(format_args!("The probes between this node's pods, and to other nodes' pods, have passed."));
+    }
     Ok(sentence)
+}
+
+/// Returns whether this machine has a node that runs probe pods.
+async fn is_probed(role: &Role) -> bool {
+    role.node.is_some() && !needs_provider(role) && own_node(role).await.is_ok_and(|node| !status::is_unprobed(&node))
+}
+
+async fn own_node(role: &Role) -> Result<Node> {
+    let name = role.name()?;
+    match role.master.as_deref() {
+        Some(url) if role.service == Service::AGENT => membership::find_own_node(&role.data_dir, url, &name).await,
+        _ => Ok(Api::all(ClusterAccess::at(&role.data_dir).client().await?).get(&name).await?),
+    }
 }
 
 /// Waits until the service reports the digest of its settings. Silence does not mean other settings: the machine may be overloaded.
@@ -139,9 +156,7 @@ async fn agent(role: &Role) -> Result<String> {
             "This node runs, but {url} does not respond; `xebec status` shows whether it reaches a master."
         ));
     }
-    let name = role.name()?;
-    let read = async || membership::find_own_node(&role.data_dir, url, &name).await;
-    Ok(if wait_for_node(role, read).await? {
+    Ok(if wait_for_node(role).await? {
         "This node has joined; `kubectl get nodes` shows it.".to_owned()
     } else {
         "This node has joined, and needs a CNI provider to become Ready.".to_owned()
@@ -174,21 +189,19 @@ async fn master(role: &Role) -> Result<String> {
         "this master runs, but in another cluster than the one that --join names: `xebec check` shows what to do"
     );
     if role.node.is_some() {
-        let (name, nodes) = (role.name()?, Api::<Node>::all(ClusterAccess::at(&role.data_dir).client().await?));
-        say(format_args!("The API is ready; waiting for the node {name}."));
-        if !wait_for_node(role, async || Ok(nodes.get(&name).await?)).await? {
+        say(format_args!("The API is ready; waiting for the node {}.", role.name()?));
+        if !wait_for_node(role).await? {
             return Ok("This master is ready. Its node needs a CNI provider to become Ready.".to_owned());
         }
     }
     Ok(super::MASTER_IS_READY.to_owned())
 }
 
-/// Waits until this machine's node passes its checks, and the Node that `read` gets from the cluster is Ready. Returns false if it is
-/// not, but a CNI provider is still to come.
-async fn wait_for_node(role: &Role, read: impl AsyncFn() -> Result<Node>) -> Result<bool> {
+/// Waits until this machine's node passes its checks, and its Node is Ready. Returns false if it is not, but a CNI provider is still to come.
+async fn wait_for_node(role: &Role) -> Result<bool> {
     settle(role, async || {
         let goal = check_node(role, false).await?;
-        let is_ready = corev1_helpers::is_node_ready(&read().await.context("its Node cannot be read")?);
+        let is_ready = corev1_helpers::is_node_ready(&own_node(role).await.context("its Node cannot be read")?);
         ensure!(is_ready || goal < Goal::Ready, "its Node is not Ready: `xebec status` shows why");
         Ok(is_ready)
     })
@@ -237,16 +250,20 @@ async fn settle<T>(role: &Role, attempt: impl AsyncFn() -> Result<T>) -> Result<
 }
 
 /// Waits until all of this machine's health checks pass, and prints the problems that remain after [`HEALTH_TIMEOUT`]. They do not fail
-/// the installation, because they may last until a later step, or have their cause on another machine.
-pub async fn show_problems(data_dir: &Path) {
-    let (cluster, mut problems) = (ClusterAccess::at(data_dir), Vec::new());
-    let healthy = poll::until(HEALTH_TIMEOUT, async || {
+/// the installation, because they may last until a later step, or have their cause on another machine. Returns whether there are none.
+pub async fn show_problems(data_dir: &Path) -> bool {
+    let cluster = ClusterAccess::at(data_dir);
+    let begun = Instant::now();
+    let mut problems = Vec::new();
+    let decided = poll::until(PROBE_TIMEOUT, async || {
         problems = status::local_problems(&cluster).await;
-        ensure!(problems.is_empty());
+        let is_pending = problems.iter().all(|problem| problem.starts_with(node::FIRST_PROBE));
+        ensure!(problems.is_empty() || !is_pending && begun.elapsed() >= HEALTH_TIMEOUT);
         Ok(())
     });
-    let _ = healthy.await;
+    let _ = decided.await;
     problems.iter().for_each(|problem| say(format_args!("Not healthy yet: {problem}")));
+    problems.is_empty()
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ mod dns;
 mod load_balancers;
 mod objects;
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use kube::Client;
@@ -13,6 +15,7 @@ use serde_json::Value;
 use super::remote::Remote;
 
 const V0_7: Version = Version::new(0, 7, 0);
+const V0_8: Version = Version::new(0, 8, 0);
 
 /// A change of behaviour that can harm a cluster which is not prepared for it.
 struct Note {
@@ -88,14 +91,30 @@ static NOTES: &[Note] = &[
         affects: Affects::Machines("self-fence"),
     },
     Note {
-        since: V0_7,
+        since: V0_8,
         stops: true,
-        text: "these denials now hold for pods too, so make sure that they match no traffic that pods need",
-        affects: Affects::Output("filter-tables", |tables| {
-            tables.split_inclusive("\nCOMMIT").flat_map(node_network::passed_denials).collect()
-        }),
+        text: "a firewall's final drop or rejection holds for pods too, from its next reload or reboot on; \
+               add the rules that they need, and then --force",
+        affects: Affects::Output("filter-tables", |text| tables(text).flat_map(node_network::passed_drops).collect()),
     },
 ];
+
+/// Splits the output of the step `filter-tables` by IP family.
+fn tables(text: &str) -> impl Iterator<Item = &str> {
+    text.split_inclusive("\nCOMMIT")
+}
+
+/// Returns the machine's final drops that 0.7 would let pods pass. They stop nothing, because a rollback may be urgent.
+async fn opened_by_rollback(remote: Remote<'_>) -> Vec<Finding> {
+    let text = remote.lines(&["filter-tables"]).await.unwrap_or_default().join("\n");
+    let finding = |chain| Finding {
+        stops: false,
+        note: "Xebec 0.7 lets a node's pods pass the final drop of these chains".to_owned(),
+        subject: format!("{}: {chain}", remote.machine.name),
+    };
+    let chains = BTreeSet::from_iter(tables(&text).flat_map(node_network::final_drops));
+    chains.into_iter().map(finding).collect()
+}
 
 /// One object, or one fact about a machine, that a note affects.
 #[derive(Debug, PartialEq, Eq)]
@@ -144,6 +163,9 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
             Affects::Objects(..) | Affects::Found(_) => continue,
         };
         findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
+    }
+    if *to < V0_8 && V0_8 <= *from {
+        findings.extend(opened_by_rollback(remote).await);
     }
     Ok(findings)
 }

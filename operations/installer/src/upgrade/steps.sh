@@ -176,15 +176,6 @@ log)
     journalctl --identifier=xebec --lines=8 --output=cat --no-pager
     ;;
 clear)
-    # After a rollback, 0.6 has made its own jump, and does not know those in the owner's chains.
-    for iptables in iptables ip6tables; do
-        for hook in FORWARD INPUT; do
-            rules=$("$iptables-save" -t filter 2>/dev/null) || continue
-            echo "$rules" | grep -q -e "-j XEBEC-$hook\$" && echo "$rules" | grep -q "^:XEBEC-INNER-$hook " || continue
-            { echo '*filter' && echo "$rules" | sed -n "/-j XEBEC-INNER-$hook\$/s/^-A/-D/p" &&
-                printf ':%s - [0:0]\n-X %s\nCOMMIT\n' "XEBEC-INNER-$hook" "XEBEC-INNER-$hook"; } | "$iptables-restore" --noflush --wait=5 || true
-        done
-    done
     rm -rf "$staged" "$staged.part" "$program.before" "$program.before.part" "$program.part" "$program.previous.part"
     ;;
 esac

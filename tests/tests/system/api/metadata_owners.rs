@@ -243,6 +243,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/network-addresses", By("node/network/src/routes/publish.rs")),
     ("xebec.io/network-backend", By("node/network/src/routes/publish.rs")),
     ("xebec.io/network-probes", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/network-unprobed", By("node/network/src/routes/publish.rs")),
     ("xebec.io/addon", By("control-plane/addons/src/objects.rs")),
     ("xebec.io/addon-created", WithObject),
     ("xebec.io/client-certificate", ByConstant("node/src/node/registration.rs", "CertificateSummary::ANNOTATION")),

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 type Cell = (Firewall, &'static [&'static str]);
 
 /// The firewalls that are set up by the manual.
-const DOCUMENTED: [Firewall; 7] = [
+const DOCUMENTED: [Firewall; 10] = [
     Firewall::None,
     Firewall::Ufw,
     Firewall::Firewalld,
@@ -34,29 +34,36 @@ const DOCUMENTED: [Firewall; 7] = [
     Firewall::Nftables,
     Firewall::Iptables,
     Firewall::IptablesWithOneChain,
+    Firewall::AllowList,
+    Firewall::FinalRejection,
+    Firewall::Shorewall,
 ];
 
-const NOTHING_IS_FORWARDED: Cell = (
-    Firewall::NftablesWithoutForwarding,
-    &[
-        "pod -> pod",
-        "pod -> cluster IP",
-        "pod -> NodePort",
-        "pod -> load balancer",
-        "pod -> outside",
-        "pod -> stranger",
-        "node -> pod there",
-        "node -> cluster IP -> pod there",
-        "node -> NodePort here -> pod there",
-        "node -> NodePort there",
-        "node -> load balancer here -> pod there",
-        "node -> load balancer there -> pod there",
-        "outside -> NodePort",
-        "outside -> load balancer",
-        "stranger -> NodePort",
-        "stranger -> load balancer",
-    ],
-);
+const FORWARDED: &[&str] = &[
+    "pod -> pod",
+    "pod -> cluster IP",
+    "pod -> NodePort",
+    "pod -> load balancer",
+    "pod -> outside",
+    "pod -> stranger",
+    "node -> pod there",
+    "node -> cluster IP -> pod there",
+    "node -> NodePort here -> pod there",
+    "node -> NodePort there",
+    "node -> load balancer here -> pod there",
+    "node -> load balancer there -> pod there",
+    "outside -> NodePort",
+    "outside -> load balancer",
+    "stranger -> NodePort",
+    "stranger -> load balancer",
+];
+
+/// The firewalls that lack the manual's rules for pods.
+const NOTHING_IS_FORWARDED: [Cell; 3] = [
+    (Firewall::NftablesWithoutForwarding, FORWARDED),
+    (Firewall::FinalRejectionWithoutRules, FORWARDED),
+    (Firewall::ShorewallWithoutRules, FORWARDED),
+];
 
 /// What fails where pods' packets cross the LAN without a tunnel. The manual names it.
 const WITH_PLAIN_ROUTES: [Cell; 3] = [
@@ -101,12 +108,12 @@ const WITH_PLAIN_ROUTES: [Cell; 3] = [
 
 #[test]
 fn vxlan_with_ipv4() -> Result<()> {
-    check_column("vxlan", &[IPV4], &[NOTHING_IS_FORWARDED])
+    check_column("vxlan", &[IPV4], &NOTHING_IS_FORWARDED)
 }
 
 #[test]
 fn vxlan_with_ipv6() -> Result<()> {
-    check_column("vxlan", &[IPV6], &[NOTHING_IS_FORWARDED])
+    check_column("vxlan", &[IPV6], &NOTHING_IS_FORWARDED)
 }
 
 #[test]
@@ -157,7 +164,8 @@ fn check_cell(site: &Site, traffic: &Traffic, (firewall, broken): Cell) -> Resul
     let status_agrees = || {
         let problems = site.problems()?;
         if broken.iter().any(|name| name.starts_with("pod")) {
-            return contains(&problems, "pod-traffic");
+            contains(&problems, "pod-traffic")?;
+            return contains(&problems, &format!("-A FORWARD -s {} -j ACCEPT", site.families[0].pods));
         }
         ensure!(problems.is_empty(), "pods have their connections, but the status lists:\n{problems}");
         Ok(())

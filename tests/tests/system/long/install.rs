@@ -16,7 +16,7 @@ use std::time::Duration;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use tests::{FreshMachine, Network, bare, binary, block, contains, eventually, nothing_left_out};
 
 use crate::packages::Packages;
@@ -119,18 +119,14 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
     nothing_left_out(&[README, INSTALL, UPGRADES], &reader.run)
 }
 
-/// Checks that the preflight checks name what is wrong, and that the command that they suggest for a firewall fixes it.
+/// Checks that the preflight checks name what is wrong.
 fn check_names_what_is_wrong(reader: &mut Reader, machine: &FreshMachine) -> Result<()> {
     contains(&machine.fail("xebec install server --https-port 22")?, "add --https-port PORT")?;
     contains(&machine.fail("xebec check agent --server https://127.0.0.1:1")?, "cannot reach")?;
     machine.run("test ! -e /etc/xebec; mv /usr/sbin/runc .")?;
     contains(&machine.fail("xebec check")?, "fix: apt-get install runc")?;
-    machine.run("mv runc /usr/sbin; nft 'add table inet own; add chain inet own on { type filter hook forward priority 0; policy drop; }'")?;
-    let printed = machine.fail("xebec check")?;
-    contains(&printed, "drops forwarded packets")?;
-    machine.run(printed.lines().find_map(|line| line.trim().strip_prefix("fix: ")).context("no fix")?)?;
-    contains(&reader.follow(machine, INSTALL, "Check a machine")?, "ok       firewall")?;
-    machine.run("nft delete table inet own")?;
+    machine.run("mv runc /usr/sbin")?;
+    contains(&reader.follow(machine, INSTALL, "Check a machine")?, "ufw: ufw allow from")?;
     machine.give(&binary()?.with_file_name("libclock_offset.so"))?;
     // 2^40 nanoseconds.
     machine.run(r"printf '\0\0\0\0\0\1\0\0' >offset")?;

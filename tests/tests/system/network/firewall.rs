@@ -4,9 +4,10 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tests::{
-    Curl, Firewalld, Kubectl, Machine, Network, Ufw, binary, contains, eventually, firewall_commands, ready_nodes, run,
+    Curl, Firewalld, Kubectl, Machine, Network, Ufw, binary, block, contains, eventually, firewall_commands,
+    ready_nodes, run,
 };
 
 /// The timeout for one step on a busy machine.
@@ -40,9 +41,8 @@ fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is
     sh("ufw --force enable")?;
 
     let commands = firewall_commands(&network, "docs/requirements.md", "Open the firewall", 0)?;
-    contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
+    contains(&preflight(&master)?, &format!("ufw: {commands}\n"))?;
     sh(&commands)?;
-    contains(&preflight(&master)?, "ok       firewall")?;
 
     a_pod_reaches_the_api_and_the_agent(&kubectl, &master)?;
     let code = Curl::on(&master.host, "https://127.0.0.1:6444/api/v1/nodes").insecure().code()?;
@@ -80,9 +80,21 @@ fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_che
     ensure!(connect().is_err(), "firewalld leaves the port open");
 
     let commands = firewall_commands(&network, "docs/requirements.md", "Open the firewall", 1)?;
-    contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
+    contains(&preflight(&master)?, &format!("firewalld: {commands}\n"))?;
     firewalld.sh(&master.host, &commands)?;
     connect()?;
-    contains(&preflight(&master)?, "ok       firewall")?;
-    a_pod_reaches_the_api_and_the_agent(&kubectl, &master)
+    a_pod_reaches_the_api_and_the_agent(&kubectl, &master)?;
+
+    let sources = "firewall-cmd --permanent --zone=trusted --list-sources";
+    ensure!(
+        firewalld.sh(&master.host, sources)?.trim().is_empty(),
+        "the agent has changed the permanent configuration"
+    );
+    let permanent = block("docs/nodes.md", "Rules for pods", 1)?.join(" && ");
+    contains(&preflight(&master)?, &permanent)?;
+    firewalld.sh(&master.host, &permanent)?;
+    master.process.take().context("not running")?.stop()?;
+    firewalld
+        .sh(&master.host, "firewall-cmd --reload; firewall-cmd --zone=trusted --query-source=10.42.0.0/16")
+        .map(drop)
 }

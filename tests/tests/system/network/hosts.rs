@@ -50,8 +50,9 @@ const UNDO: &str = "nft add table inet host; nft delete table inet host; ip link
 const WORKING: [(&str, &str, &str); 6] = [
 ("a plain LAN", "", ""),
 ("Docker's firewall", "", "iptables -P FORWARD DROP"),
-("chains that end in REJECT", "", "iptables -F INPUT; iptables -F FORWARD; iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -s 172.31.0.0/16 -j ACCEPT
-         iptables -A INPUT -m comment --comment 'the end' -j REJECT; iptables -N END; iptables -A END -j REJECT; iptables -A FORWARD -j END"),
+("chains that accept pods and end in REJECT", "", "iptables -F INPUT; iptables -F FORWARD; iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -s 172.31.0.0/16 -j ACCEPT
+         iptables -A INPUT -m comment --comment 'the end' -j REJECT; iptables -N END; iptables -A END -j REJECT; iptables -A FORWARD -j END
+         iptables -I INPUT -s 10.42.0.0/16 -j ACCEPT; iptables -I FORWARD -s 10.42.0.0/16 -j ACCEPT; iptables -I FORWARD -d 10.42.0.0/16 -j ACCEPT"),
 ("a stateful firewall", "", "nft 'table inet host { chain c { type filter hook prerouting priority -150; iif eth0 ip saddr 10.42.0.0/16 ct state new drop;
          iif eth0 ip daddr 10.42.0.0/16 ct state new drop; }; }'"),
 ("a cloud's subnet", CLOUD, ""),
@@ -62,12 +63,12 @@ const WORKING: [(&str, &str, &str); 6] = [
 /// the simulated network switch that connects the two hosts, and a script that runs on both hosts.
 const NAMED: [(&str, &str, &str); 4] = [
     (
-        "the chain `inet host c` drops forwarded packets",
+        "ip saddr 10.42.0.0/16 accept; ip daddr 10.42.0.0/16 accept",
         "",
         "nft 'table inet host { chain c { type filter hook forward priority 0; policy drop; }; }'",
     ),
     (
-        ".0/24 -p udp --dport 8472 -j ACCEPT",
+        "node far does not answer by a plain route or VXLAN",
         "",
         "iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -p tcp -j ACCEPT; iptables -A INPUT -j REJECT",
     ),

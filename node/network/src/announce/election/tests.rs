@@ -37,7 +37,7 @@ impl Simulation {
         for (node, condition) in self.nodes.iter_mut().zip(conditions) {
             let fitness = Fitness {
                 penalty: WITHOUT_MASTERS * u8::from(*condition == Condition::WithoutMasters),
-                is_draining: *condition == Condition::Draining,
+                only_keeps: *condition == Condition::Draining,
             };
             match condition {
                 Condition::Frozen => continue,

@@ -17,6 +17,8 @@ const RULES: [(&str, &str); 6] = [
     ("nat", "PREROUTING -i uplink -p tcp --dport 30080 -j DNAT --to-destination 10.42.0.2:8080"),
     ("nat", "OUTPUT -p tcp --dport 30080 -j DNAT --to-destination 10.42.0.2:8080"),
 ];
+/// A final drop, before which the owner must accept the pods.
+const ENDING: [&str; 3] = ["-s 10.42.0.0/16 -j ACCEPT", "-d 10.42.0.0/16 -j ACCEPT", "-j DROP"];
 const CATCH_ALL: usize = 6;
 const POLICY_DROP: usize = 7;
 const PUBLISHED_PORT: usize = 8;
@@ -51,7 +53,8 @@ impl Firewall {
             for chain in ["INPUT", "FORWARD"].into_iter().filter(|_| table == "filter") {
                 lines.push(format!("-P {chain} {}", if self.has(POLICY_DROP) { "DROP" } else { "ACCEPT" }));
                 if self.has(CATCH_ALL) {
-                    lines.push(format!("{} {chain} -j DROP", verb.replace("-I", "-A")));
+                    let ending = ENDING.map(|rule| format!("{} {chain} {rule}", verb.replace("-I", "-A")));
+                    lines.extend(ending);
                 }
             }
             lines.push("COMMIT\n".to_owned());

@@ -45,7 +45,7 @@ const DEVICES: [&str; 18] = [
 ];
 
 const NFTABLES: [&str; 7] = [
-    "nft flush ruleset",
+    "nft flush ruleset; iptables -P FORWARD DROP",
     "nft flush table ip xebec",
     "nft flush chain ip xebec services",
     "nft delete element ip xebec service-ips '{ 10.43.0.5 . tcp . 80 }'",
@@ -158,10 +158,11 @@ fn testbed(mode: ProxyMode) -> Option<(Testbed, Agent)> {
     }
     let testbed = Testbed::new(mode, false);
     testbed.node.ip("route add default via 192.0.2.1");
+    testbed.node.sh("iptables -P FORWARD DROP");
     // Newer than the checkpoint.
     testbed.serve(web(), &[2], Vec::new());
     let agent = start(&testbed);
-    shows(&testbed, &["10.42.9.0/24 via", "10.42.1.0/24 via"]);
+    shows(&testbed, &["10.42.9.0/24 via", "10.42.1.0/24 via", "-j XEBEC-FORWARD"]);
     eventually("the default route serves for Services", || {
         Some(sh(&testbed, "ip route show 10.43.0.0/16")).filter(|route| !route.is_empty())
     });

@@ -5,27 +5,35 @@
 use ipnet::IpNet;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Firewall<'a> {
+pub(super) enum Firewall {
     Ufw,
     Firewalld,
     Iptables,
-    /// The machine's firewall is nftables. The value names the chain that needs a rule, as `FAMILY TABLE CHAIN`.
-    Nftables(&'a str),
+    Nftables,
 }
 
 /// The range of source addresses that a suggested firewall rule allows.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Source {
     pub(super) is_ipv6: bool,
+    /// It is unknown on a cloud machine whose address has no subnet.
     pub(super) range: Option<IpNet>,
-    /// The text that a suggested firewall command has in place of the source address range if that range is unknown, for the user to fill
-    /// in. That happens on a cloud machine whose address has no subnet.
-    pub(super) placeholder: &'static str,
 }
 
-impl Firewall<'_> {
+impl Firewall {
+    pub(super) const ALL: [Self; 4] = [Self::Ufw, Self::Firewalld, Self::Iptables, Self::Nftables];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Ufw => "ufw",
+            Self::Firewalld => "firewalld",
+            Self::Iptables => "iptables",
+            Self::Nftables => "nftables",
+        }
+    }
+
     pub(super) fn open(self, ports: &[(u16, &str)], source: Source) -> Vec<String> {
-        let range = source.range.map_or(source.placeholder.into(), |range| range.trunc().to_string());
+        let range = source.range.map_or("RANGE_OF_THE_NODES".into(), |range| range.trunc().to_string());
         let (ip, version) = if source.is_ipv6 { ("ip6", "ipv6") } else { ("ip", "ipv4") };
         let mut commands = Vec::new();
         for same in ports.chunk_by(|a, b| a.1 == b.1) {
@@ -42,8 +50,8 @@ impl Firewall<'_> {
                 Firewall::Iptables => commands.extend(each.map(|port| {
                     format!("{ip}tables -I INPUT -s {range} -p {protocol} --dport {port} -j ACCEPT")
                 })),
-                Firewall::Nftables(chain) => commands.extend(each.map(|port| {
-                    format!("nft insert rule {chain} {ip} saddr {range} {protocol} dport {port} accept")
+                Firewall::Nftables => commands.extend(each.map(|port| {
+                    format!("nft insert rule inet filter input {ip} saddr {range} {protocol} dport {port} accept")
                 })),
             }
         }
@@ -62,7 +70,7 @@ mod tests {
     fn firewall_commands_match_those_in_the_manual() {
         let manual = include_str!("../../../../../docs/requirements.md");
         let ports = [(6443, "tcp"), (2380, "tcp"), (10250, "tcp"), (8472, "udp")];
-        let source = Source { is_ipv6: false, range: "192.0.2.7/24".parse().ok(), placeholder: "" };
+        let source = Source { is_ipv6: false, range: "192.0.2.7/24".parse().ok() };
         for firewall in [Firewall::Ufw, Firewall::Firewalld] {
             let block = format!("```sh\n{}\n```", firewall.open(&ports, source).join("\n"));
             assert!(manual.contains(&block), "{block}");

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use tests::{Host, Process, Ufw, firewall_commands_for, run};
 
-use super::site::{DENIED_PORT, Family, IPV6, Site, sh};
+use super::site::{DENIED_PORT, Family, IPV4, IPV6, Site, sh};
 
 /// What Docker 28 adds to the table `filter`.
 const DOCKER: &str = "
@@ -27,6 +27,20 @@ const DOCKER: &str = "
 -A DOCKER-ISOLATION-STAGE-1 -i docker0 ! -o docker0 -j DOCKER-ISOLATION-STAGE-2
 -A DOCKER-ISOLATION-STAGE-2 -o docker0 -j DROP";
 
+/// How Shorewall ends `INPUT` and `FORWARD`.
+const SHOREWALL: &str = "
+:INPUT DROP
+:FORWARD DROP
+:reject -
+-A INPUT -m addrtype --dst-type MULTICAST -j DROP
+-A INPUT -g reject
+-A FORWARD -m addrtype --dst-type MULTICAST -j DROP
+-A FORWARD -g reject
+-A reject -p tcp -j REJECT --reject-with tcp-reset
+-A reject -j REJECT";
+/// How the images of Oracle's cloud end them.
+const REJECTION: &str = "-A INPUT -j REJECT\n-A FORWARD -j REJECT";
+
 const REMOVE_ALL: &str = r"for table in owner firewalld; do nft add table inet $table; nft delete table inet $table; done
     for ip in ip ip6; do
         printf '*filter\n:INPUT ACCEPT\n:FORWARD ACCEPT\n:OUTPUT ACCEPT\nCOMMIT\n' | ${ip}tables-restore
@@ -45,10 +59,16 @@ pub enum Firewall {
     Nftables,
     /// A chain `forward` that drops everything, against the manual.
     NftablesWithoutForwarding,
-    /// INPUT and FORWARD each jump to a chain that has the denials and the final drop.
+    /// INPUT and FORWARD each jump to a chain that has the denials, the manual's rules and the final drop.
     Iptables,
     /// Both jump to the same chain.
     IptablesWithOneChain,
+    /// Lists what pods may reach, and has no denial but its final drop. Its policies drop too, as beside Docker.
+    AllowList,
+    FinalRejection,
+    FinalRejectionWithoutRules,
+    Shorewall,
+    ShorewallWithoutRules,
 }
 
 impl Firewall {
@@ -56,9 +76,19 @@ impl Firewall {
     pub fn denied(self) -> &'static [&'static str] {
         match self {
             Firewall::None | Firewall::DockerForTheLan | Firewall::NftablesWithoutForwarding => &[],
-            Firewall::Ufw | Firewall::Nftables | Firewall::Iptables | Firewall::IptablesWithOneChain => {
-                &["stranger", "pod -> stranger", "pod -> denied port", "outside -> unopened port"]
-            }
+            Firewall::Ufw
+            | Firewall::Nftables
+            | Firewall::Iptables
+            | Firewall::IptablesWithOneChain
+            | Firewall::FinalRejection
+            | Firewall::Shorewall => &["stranger", "pod -> stranger", "pod -> denied port", "outside -> unopened port"],
+            Firewall::AllowList | Firewall::FinalRejectionWithoutRules | Firewall::ShorewallWithoutRules => &[
+                "stranger",
+                "pod -> stranger",
+                "pod -> denied port",
+                "pod -> unopened port",
+                "outside -> unopened port",
+            ],
             Firewall::UfwWithoutRouting => &["stranger", "outside", "pod -> NodePort there", "node -> NodePort there"],
             // firewalld accepts all that is translated before it looks at a zone.
             Firewall::Firewalld => &["pod -> stranger", "stranger -> unopened port", "outside -> unopened port"],
@@ -94,16 +124,26 @@ impl Firewall {
                 load_nftables(host, "chain forward { type filter hook forward priority filter; policy drop; }")?;
             }
             Firewall::Iptables => restore(site, host, |family, stranger| {
-                let (incoming, routed) = (incoming("incoming", family), denials("routed", stranger));
+                let rules =
+                    with_rules_for_pods(family, stranger).replace("INPUT", "incoming").replace("FORWARD", "routed");
                 format!(
                     ":incoming -\n:routed -\n-A INPUT -j incoming\n-A FORWARD -j routed\n\
-                     {incoming}\n-A incoming -j DROP\n{routed}\n-A routed -j LOG\n-A routed -j DROP"
+                     {rules}\n-A incoming -j DROP\n-A routed -j LOG\n-A routed -j DROP"
                 )
             })?,
             Firewall::IptablesWithOneChain => restore(site, host, |family, stranger| {
-                let (incoming, routed) = (incoming("all", family), denials("all", stranger));
-                format!(":all -\n-A INPUT -j all\n-A FORWARD -j all\n{incoming}\n{routed}\n-A all -j REJECT")
+                let rules = with_rules_for_pods(family, stranger).replace("INPUT", "all").replace("FORWARD", "all");
+                format!(":all -\n-A INPUT -j all\n-A FORWARD -j all\n{rules}\n-A all -j REJECT")
             })?,
+            Firewall::AllowList => restore(site, host, |family, _| allow_list(site, family))?,
+            Firewall::FinalRejection | Firewall::Shorewall => {
+                let ending = if self == Firewall::Shorewall { SHOREWALL } else { REJECTION };
+                restore(site, host, |family, stranger| format!("{}\n{ending}", with_rules_for_pods(family, stranger)))?;
+            }
+            Firewall::FinalRejectionWithoutRules | Firewall::ShorewallWithoutRules => {
+                let ending = if self == Firewall::ShorewallWithoutRules { SHOREWALL } else { REJECTION };
+                restore(site, host, |family, _| format!("{}\n{ending}", with_neighbours(family)))?;
+            }
         }
         Ok(None)
     }
@@ -152,7 +192,36 @@ fn denials(chain: &str, stranger: &str) -> String {
     format!("-A {chain} -s {stranger} {new}\n-A {chain} -d {stranger} {new}")
 }
 
-fn incoming(chain: &str, family: &Family) -> String {
+/// Returns the rules that open the cluster's ports, the owner's denials, and the manual's rules for pods.
+fn with_rules_for_pods(family: &Family, stranger: &str) -> String {
+    let manual = include_str!("../../../../../docs/nodes.md").lines().filter(|line| line.starts_with("-A "));
+    let for_pods = Vec::from_iter(manual).join("\n").replace(IPV4.pods, family.pods);
+    [incoming(family), denials("FORWARD", stranger), for_pods].join("\n")
+}
+
+/// Returns the rules that open the cluster's ports, and let the node find its pods' MAC addresses.
+fn with_neighbours(family: &Family) -> String {
+    incoming(family).replace("-i eth0 -p ipv6-icmp", "-p ipv6-icmp")
+}
+
+fn allow_list(site: &Site, family: &Family) -> String {
+    let pods = family.pods;
+    let outside = family.outside();
+    let [first, second] = site.nodes.each_ref().map(|node| family.of(&node.host));
+    format!(
+        ":INPUT DROP\n:FORWARD DROP\n{}\n\
+         -A INPUT -s {pods} -p tcp -m multiport --dports 53,6443 -j ACCEPT\n\
+         -A INPUT -s {pods} -p udp -m multiport --dports 53,8473 -j ACCEPT\n\
+         -A INPUT -j DROP\n\
+         -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
+         -A FORWARD -s {pods},{outside},{first},{second} -d {pods} -j ACCEPT\n\
+         -A FORWARD -s {pods} -d {outside},{first},{second} -j ACCEPT\n\
+         -A FORWARD -j DROP",
+        with_neighbours(family)
+    )
+}
+
+fn incoming(family: &Family) -> String {
     let mut rules = vec![
         "-i lo -j ACCEPT".to_owned(),
         "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
@@ -161,7 +230,7 @@ fn incoming(chain: &str, family: &Family) -> String {
         format!("-s {} -p udp --dport 8472 -j ACCEPT", family.lan),
     ];
     rules.extend((*family == IPV6).then(|| "-i eth0 -p ipv6-icmp -j ACCEPT".to_owned()));
-    Vec::from_iter(rules.iter().map(|rule| format!("-A {chain} {rule}"))).join("\n")
+    Vec::from_iter(rules.iter().map(|rule| format!("-A INPUT {rule}"))).join("\n")
 }
 
 fn load_nftables(host: &Host, chains: &str) -> Result<()> {

@@ -194,6 +194,9 @@ impl Site {
         let status: Value = serde_json::from_str(&output.stdout).with_context(|| output.stderr.clone())?;
         let problems = status["problems"].as_array().with_context(|| status.to_string())?;
         ensure!(output.success == problems.is_empty(), "the exit status does not agree with {status}");
-        Ok(problems.iter().map(|it| format!("{} {}: {}\n", it["source"], it["check"], it["cause"])).collect())
+        Ok(problems
+            .iter()
+            .map(|it| format!("{} {}: {} {}\n", it["source"], it["check"], it["cause"], it["fix"]))
+            .collect())
     }
 }
