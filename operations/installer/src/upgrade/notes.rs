@@ -4,6 +4,8 @@ mod load_balancers;
 mod objects;
 mod tunnels;
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use kube::Client;
@@ -11,7 +13,7 @@ use masters::version::Version;
 
 use super::remote::Remote;
 
-const V0_7: Version = Version::new(0, 7, 0);
+const V0_8: Version = Version::new(0, 8, 0);
 
 /// A change of behaviour that can harm a cluster which is not prepared for it.
 struct Note {
@@ -34,38 +36,54 @@ enum Affects {
 
 static NOTES: &[Note] = &[
     Note {
-        since: Version::new(0, 8, 0),
+        since: V0_8,
         stops: true,
         text: "VXLAN stays on --network-interface and uses no ExternalIP with it, so repair that network, or replace the flag with --node-ip, on",
         affects: Affects::Output("tunnels", tunnels::outside_the_named_interface),
     },
     Note {
-        since: Version::new(0, 8, 0),
+        since: V0_8,
         stops: false,
         text: "an outside client that is routed through one node to another node's pod has the first node's address there, so check the ipBlocks of",
         affects: Affects::Found(|client| Box::pin(tunnels::policies_with_ip_blocks(client))),
     },
     Note {
-        since: Version::new(0, 8, 0),
+        since: V0_8,
         stops: false,
         text: "a machine without a flag for its address waits for the interface that it used last, so check that these are right",
         affects: Affects::Machines("interface"),
     },
     Note {
-        since: Version::new(0, 8, 0),
+        since: V0_8,
         stops: true,
         text: "k3s' label lbpool counts without enablelb, and as lbpool.svccontroller.k3s.cattle.io/POOL, so correct the labels of",
         affects: Affects::Found(|client| Box::pin(load_balancers::that_change_nodes(client))),
     },
     Note {
-        since: V0_7,
+        since: V0_8,
         stops: true,
-        text: "these denials now hold for pods too, so make sure that they match no traffic that pods need",
-        affects: Affects::Output("filter-tables", |tables| {
-            tables.split_inclusive("\nCOMMIT").flat_map(node_network::passed_denials).collect()
-        }),
+        text: "a firewall's final drop or rejection holds for pods too, from its next reload or reboot on; \
+               add the rules that they need, and then --force",
+        affects: Affects::Output("filter-tables", |text| tables(text).flat_map(node_network::passed_drops).collect()),
     },
 ];
+
+/// Splits the output of the step `filter-tables` by IP family.
+fn tables(text: &str) -> impl Iterator<Item = &str> {
+    text.split_inclusive("\nCOMMIT")
+}
+
+/// Returns the machine's final drops that 0.7 would let pods pass. They stop nothing, because a rollback may be urgent.
+async fn opened_by_rollback(remote: Remote<'_>) -> Vec<Finding> {
+    let text = remote.lines(&["filter-tables"]).await.unwrap_or_default().join("\n");
+    let finding = |chain| Finding {
+        stops: false,
+        note: "Xebec 0.7 lets a node's pods pass the final drop of these chains".to_owned(),
+        subject: format!("{}: {chain}", remote.machine.name),
+    };
+    let chains = BTreeSet::from_iter(tables(&text).flat_map(node_network::final_drops));
+    chains.into_iter().map(finding).collect()
+}
 
 /// One object, or one fact about a machine, that a note affects.
 #[derive(Debug, PartialEq, Eq)]
@@ -106,6 +124,9 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
             Affects::Found(_) => continue,
         };
         findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
+    }
+    if *to < V0_8 && V0_8 <= *from {
+        findings.extend(opened_by_rollback(remote).await);
     }
     Ok(findings)
 }
