@@ -120,9 +120,12 @@ fn of_two_masters_that_join_under_one_name_at_once_only_one_becomes_a_member() -
     // A join that is stuck holds up no other.
     let mut sixth = master(network.host(16)?, "master-6", &join_flags(&first, "server")?)?;
     write(&sixth.kubectl()?, "beside-a-stuck-join")?;
-    for twin in &twins {
+    for twin in &mut twins {
         twin.host.ip("rule delete ipproto tcp dport 2380 blackhole")?;
         twin.host.ip("rule delete ipproto tcp sport 2380 blackhole")?;
+        // A new member that reaches no other exits, as in etcd, and its service starts it again.
+        twin.kill()?;
+        twin.spawn()?;
     }
     eventually("one is refused", WAIT_TIMEOUT, || {
         let logs = std::fs::read_to_string(twins[0].log())? + &std::fs::read_to_string(twins[1].log())?;
