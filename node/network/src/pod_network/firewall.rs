@@ -99,7 +99,9 @@ pub(super) async fn remove(family: IpFamily) -> Result<(), NetworkError> {
     }
     // The owner's rules may keep iptables from deleting a jump too. Xebec's chains are then emptied, but stay.
     for hook in HOOKS {
-        let _ = iptables::remove(family, [TABLE, hook, &jumps::own_jump(hook)]).await;
+        for jump in [jumps::own_jump(hook), format!("-m comment --comment xebec-pods -j XEBEC-{hook}")] {
+            let _ = iptables::remove(family, [TABLE, hook, &jump]).await;
+        }
         for chain in jumps::own_chains(hook) {
             let _ = nft::apply(TABLE, &format!("flush chain {} {TABLE} {chain}\n", family.nft())).await;
         }
