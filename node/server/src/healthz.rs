@@ -11,6 +11,7 @@ use axum::routing::get;
 use health::{Check, Health};
 use node_core::error::AgentError;
 use node_io::connections;
+use node_network::FIRST_PROBE;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -39,15 +40,20 @@ pub async fn serve_healthz(port: u16, health: Health, stop: CancellationToken) -
 }
 
 /// Builds the `/healthz` response: `ok`, or a line for each problem. With `?verbose` it also has a line for each check that passes.
+/// Pending probes are no problem, or every start of the agent would be one.
 pub fn respond(health: &Health, uri: &Uri) -> (StatusCode, String) {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let verbose = parameters.any(|parameter| parameter.split('=').next() == Some("verbose"));
-    let checks = health.checks();
+    let mut checks = health.checks();
+    let is_pending = checks.extract_if(.., |(name, problems)| *name == FIRST_PROBE && !problems.is_empty()).count() > 0;
     let lines = checks.iter().flat_map(|(name, problems)| {
         let passed = (verbose && problems.is_empty()).then(|| format!("[+]{name} ok\n"));
         problems.iter().map(|problem| format!("[-]{problem}\n")).chain(passed)
     });
-    let text: String = lines.collect();
+    let mut text: String = lines.collect();
+    if verbose && is_pending {
+        text += &format!("[?]{FIRST_PROBE} pending\n");
+    }
     if checks.iter().any(|(_, problems)| !problems.is_empty()) {
         (StatusCode::INTERNAL_SERVER_ERROR, text)
     } else if verbose {
@@ -69,10 +75,11 @@ mod tests {
             format!("{} {text}", code.as_u16())
         };
         let (disk, _dns) = (health.check("disk", "free some"), health.check("dns", ""));
+        health.check(FIRST_PROBE, "").pending("no result yet");
         assert_eq!(ask("/healthz"), "200 ok");
         disk.fail("full");
         assert_eq!(ask("/healthz"), "500 [-]disk: full. Fix: free some\n");
-        let verbose = "500 [-]disk: full. Fix: free some\n[+]dns ok\n";
+        let verbose = "500 [-]disk: full. Fix: free some\n[+]dns ok\n[?]first-probe pending\n";
         assert_eq!(ask("/healthz?verbose"), verbose);
     }
 }

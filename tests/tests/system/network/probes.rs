@@ -105,6 +105,7 @@ fn flag_removes_the_rules_from_the_hosts_firewall() -> Result<()> {
     })?;
     // The policy drops the probes, so no result can come before the fifth of them.
     eventually("the status has a note", TIMEOUT, || contains(&status(&node)?.ok()?, "the pod network are pending"))?;
+    contains(&sh(&node, "curl -fsS --noproxy '*' http://127.0.0.1:10248/healthz?verbose")?, "[?]first-probe pending")?;
     status_fails(&node, "-A FORWARD -s 10.42.0.0/16 -j ACCEPT")?;
     status_fails(&node, "forwarding: this node forwards nothing")
 }
