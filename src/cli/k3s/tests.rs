@@ -118,8 +118,11 @@ fn k3s_flag_table_agrees_with_the_flags_that_xebec_server_has() {
         let named: Vec<&str> = match effect {
             Effect::Same => words.split(' ').filter(|word| !word.starts_with(['-', 'K'])).collect(),
             Effect::Renamed(flag) | Effect::Address(flag, _) | Effect::Sets(flag) => vec![flag],
+            // What stands in backticks is another command.
             Effect::Needless(text) | Effect::Refused(text) => text
-                .split([' ', ','])
+                .split('`')
+                .step_by(2)
+                .flat_map(|part| part.split([' ', ',']))
                 .filter_map(|word| word.strip_prefix("--"))
                 .filter(|word| word.is_ascii())
                 .collect(),
