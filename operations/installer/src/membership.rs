@@ -117,11 +117,11 @@ async fn lacks_every_ca(url: &str, trusted: &Path) -> bool {
     !hashes.is_empty()
 }
 
-/// Reads the Node `name` from the master at `url` with the certificate of the agent in `data_dir`. That succeeds only if the cluster
-/// accepts the agent, and the agent has registered.
-pub async fn find_own_node(data_dir: &Path, url: &str, name: &str) -> Result<Node> {
+/// Returns the Nodes of the master at `url`, with the certificate of the agent in `data_dir`. They can be read only if the cluster
+/// accepts the agent.
+pub fn nodes(data_dir: &Path, url: &str) -> Result<Api<Node>> {
     let identity = data_dir.join("agent/pki/client.pem");
-    Ok(Api::<Node>::all(client(url, &data_dir.join(AGENT_CA), &identity, &identity)?).get(name).await?)
+    Ok(Api::all(client(url, &data_dir.join(AGENT_CA), &identity, &identity)?))
 }
 
 fn client(url: &str, ca: &Path, certificate: &Path, key: &Path) -> Result<Client> {

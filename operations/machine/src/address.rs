@@ -15,8 +15,8 @@ use crate::detect::{Assigned, Search, addresses, is_beside, is_link_local, secon
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
 const CONFIRMING_POLLS: u32 = 3;
-const LOST_FIX: &str =
-    "check the link and DHCP (`ip address`, `ip route`); to move to another interface, set --network-interface";
+const LOST_FIX: &str = "check the link and DHCP (`ip address`, `ip route`); to move to another interface, set --network-interface, \
+     or delete the file network-interface in DATA_DIR/server or DATA_DIR/agent and restart";
 
 fn check(health: &Health) -> Check {
     health.check("address", LOST_FIX)

@@ -3,52 +3,46 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/net/interface.go`.
 
-/// `RTF_GATEWAY` and `RTF_REJECT`.
-const GATEWAY: u32 = 0x0002;
-const REJECT: u32 = 0x0200;
+use std::future::ready;
+use std::net::IpAddr;
+
+use futures::TryStreamExt;
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 
 pub(crate) fn interface(is_ipv6: bool) -> Option<String> {
-    let table = std::fs::read_to_string(if is_ipv6 { "/proc/net/ipv6_route" } else { "/proc/net/route" }).ok()?;
-    best(&table).map(str::to_owned)
+    // The caller may be on a runtime's thread, which cannot start another runtime.
+    let routes = std::thread::spawn(move || default_routes(is_ipv6)).join().ok()??;
+    let (_, index) = routes.into_iter().min_by_key(|(metric, _)| *metric)?;
+    nix::net::if_::if_indextoname(index).ok()?.into_string().ok()
 }
 
-fn best(table: &str) -> Option<&str> {
-    table.lines().filter_map(default_route).min_by_key(|(rank, _)| *rank).map(|(_, interface)| interface)
+/// Returns the metric and the interface's index of each default route in the main table.
+fn default_routes(is_ipv6: bool) -> Option<Vec<(u32, u32)>> {
+    let mut request = RouteMessageBuilder::<IpAddr>::new().build();
+    request.header.address_family = if is_ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
+    tokio::runtime::Builder::new_current_thread().enable_io().build().ok()?.block_on(async {
+        let (connection, handle, _) = rtnetlink::new_connection().ok()?;
+        tokio::spawn(connection);
+        let routes = handle.route().get(request).execute();
+        routes.try_filter_map(|route| ready(Ok(as_default(&route)))).try_collect().await.ok()
+    })
 }
 
-/// Parses a line of either file, and returns the rank and the interface of a default route.
-fn default_route(line: &str) -> Option<((bool, u32), &str)> {
-    let hex = |text| u32::from_str_radix(text, 16).ok();
-    let (interface, flags, rank) = match Vec::from_iter(line.split_whitespace())[..] {
-        [interface, "00000000", _, flags, _, _, metric, "00000000", _, _, _] => {
-            (interface, hex(flags)?, (false, metric.parse().ok()?))
-        }
-        // This file mixes all tables. The route of a VPN's own table has no gateway.
-        [_, "00", _, _, _, metric, _, _, flags, interface] => {
-            (interface, hex(flags)?, (hex(flags)? & GATEWAY == 0, hex(metric)?))
-        }
-        _ => return None,
-    };
-    (flags & REJECT == 0 && interface != "*").then_some((rank, interface))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn default_route_with_the_lowest_metric_wins_but_not_that_of_a_vpn() {
-        let ipv4 = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT
-                    wwan0 00000000 01004064 0003 0 0 700 00000000 0 0 0
-                    tun0 00000000 0100080A 0003 0 0 0 00000080 0 0 0
-                    * 00000000 00000000 0201 0 0 0 00000000 0 0 0
-                    eth0 00000000 010200C0 0003 0 0 100 00000000 0 0 0";
-        assert_eq!(best(ipv4), Some("eth0"));
-        let ipv6 = "0 00 0 00 0 00000001 1 0 00000001 wg0
-                    0 00 0 00 fe80 00000400 1 0 00000003 eth0
-                    fd01 40 0 00 0 00000000 1 0 00000001 eth1
-                    0 00 0 00 0 ffffffff 1 0 00200200 lo";
-        assert_eq!(best(ipv6), Some("eth0"));
-        assert_eq!(best(ipv6.lines().last().unwrap()), None);
+fn as_default(route: &RouteMessage) -> Option<(u32, u32)> {
+    let RouteHeader { table, destination_prefix_length, kind, .. } = route.header;
+    if (table, destination_prefix_length, kind) != (RouteHeader::RT_TABLE_MAIN, 0, RouteType::Unicast) {
+        return None;
     }
+    let (mut metric, mut index) = (0, None);
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Priority(value) => metric = *value,
+            RouteAttribute::Oif(value) => index = Some(*value),
+            RouteAttribute::MultiPath(hops) => index = hops.first().map(|hop| hop.interface_index),
+            _ => {}
+        }
+    }
+    Some((metric, index?))
 }

@@ -60,7 +60,7 @@ impl Search {
             (None, Some((InterfaceRecord { interface, .. }, folder))) => (
                 format!("{interface}, the interface of this machine's address, has none ({family})"),
                 format!(
-                    "{LINK}. To move to another interface, set --network-interface (--advertise-address on a witness), or delete {}",
+                    "{LINK}. To move to another interface, set --network-interface (--advertise-address on a witness), or delete {} and restart",
                     InterfaceRecord::path(folder).display()
                 ),
             ),
@@ -136,6 +136,8 @@ impl Search {
             let mut real = all.filter(|(name, _)| name != "lo" && !name.starts_with("br-"));
             return real.next().filter(|_| real.next().is_none()).cloned();
         };
+        // The last address may only have stood in for the one that the default route has now.
+        let last = last.filter(|_| source.as_ref().is_none_or(|(name, _)| name != interface));
         let own = all.filter(|(name, _)| name == interface);
         own.min_by_key(|own| (Some(own.1) != last, Some(*own) != source.as_ref(), is_link_local(own.1))).cloned()
     }
@@ -251,7 +253,8 @@ mod tests {
         for (flag, present, expected) in [
             (None, "wwan0 100.64.0.2", None),
             (None, "wwan0 100.64.0.2,eth0 192.0.2.9", Some("eth0 192.0.2.9")),
-            (None, "eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
+            (None, "wwan0 100.64.0.2,eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
+            (None, "eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.9")),
             (None, "wwan0 100.64.0.2,br0 192.0.2.1", Some("br0 192.0.2.1")),
             (None, "tun0 192.0.2.1,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
             (None, "kube-ipvs0 192.0.2.1", None),

@@ -89,7 +89,7 @@ pub const FLAGS: &[Row] = &[
     ("flannel-backend flannel-conf", Refused("use --network-backend with auto, routes, vxlan or wireguard, or with none and your own CNI provider")),
     ("flannel-iface", Renamed("network-interface")),
     ("flannel-ipv6-masq", Needless("IPv6 traffic that leaves the cluster is always masqueraded")),
-    ("flannel-external-ip", Needless("nodes use each other's --node-external-ip where they need it")),
+    ("flannel-external-ip", Needless("nodes use each other's --node-external-ip where they need it, unless they have --network-interface")),
     ("egress-selector-mode", Needless("a master uses the nodes' tunnels where it has no route")),
     ("servicelb-namespace", Needless("LoadBalancer Services need no pods")),
     ("lb-server-port K3S_LB_SERVER_PORT", Same),

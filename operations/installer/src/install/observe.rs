@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cluster_settings::NetworkBackend;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
+use kube::api::ListParams;
 use machine::health_socket;
 use machine::service::{Service, State};
 
@@ -114,23 +115,37 @@ pub async fn outcome(role: &Role) -> Result<String> {
         Service::WITNESS => witness(role).await?,
         _ => agent(role).await?,
     };
-    if show_problems(&role.data_dir).await && is_probed(role).await {
-        say(format_args!("The probes between this node's pods, and to other nodes' pods, have passed."));
+    if show_problems(&role.data_dir).await
+        && let Ok(Some(passed)) = passed_probes(role).await
+    {
+        say(format_args!("{passed}"));
     }
     Ok(sentence)
 }
 
-/// Returns whether this machine has a node that runs probe pods.
-async fn is_probed(role: &Role) -> bool {
-    role.node.is_some() && !needs_provider(role) && own_node(role).await.is_ok_and(|node| !status::is_unprobed(&node))
+/// Says which probes have passed on a machine without a problem, if it has a node that runs probe pods.
+async fn passed_probes(role: &Role) -> Result<Option<&'static str>> {
+    if role.node.is_none() || needs_provider(role) {
+        return Ok(None);
+    }
+    let name = role.name()?;
+    let mut probed = nodes(role).await?.list(&ListParams::default()).await?.items;
+    probed.retain(|node| corev1_helpers::is_node_ready(node) && !status::is_unprobed(node));
+    Ok(probed.iter().any(|node| node.metadata.name.as_ref() == Some(&name)).then_some(match probed.len() {
+        1 => "The probes between this node's pods have passed. No other node is ready to be probed.",
+        _ => "The probes between this node's pods, and to other nodes' pods, have passed.",
+    }))
+}
+
+async fn nodes(role: &Role) -> Result<Api<Node>> {
+    match role.master.as_deref() {
+        Some(url) if role.service == Service::AGENT => membership::nodes(&role.data_dir, url),
+        _ => Ok(Api::all(ClusterAccess::at(&role.data_dir).client().await?)),
+    }
 }
 
 async fn own_node(role: &Role) -> Result<Node> {
-    let name = role.name()?;
-    match role.master.as_deref() {
-        Some(url) if role.service == Service::AGENT => membership::find_own_node(&role.data_dir, url, &name).await,
-        _ => Ok(Api::all(ClusterAccess::at(&role.data_dir).client().await?).get(&name).await?),
-    }
+    Ok(nodes(role).await?.get(&role.name()?).await?)
 }
 
 /// Waits until the service reports the digest of its settings. Silence does not mean other settings: the machine may be overloaded.

@@ -56,6 +56,14 @@ static NOTES: &[Note] = &[
     Note {
         since: V0_8,
         stops: true,
+        text: "a machine waits for the interface that it had at its last start, so first restart the service of",
+        affects: Affects::Output("interface", |text| {
+            text.lines().filter(|line| line.ends_with("has no address")).map(str::to_owned).collect()
+        }),
+    },
+    Note {
+        since: V0_8,
+        stops: true,
         text: "k3s' label lbpool counts without enablelb, and as lbpool.svccontroller.k3s.cattle.io/POOL, so correct the labels of",
         affects: Affects::Found(|client| Box::pin(load_balancers::that_change_nodes(client))),
     },

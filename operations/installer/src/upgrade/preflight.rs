@@ -18,9 +18,6 @@ use super::notes::{self, Finding};
 use super::remote::Remote;
 use super::{AT_ONCE, features, way_back};
 
-/// The maximum number of subjects that are named for one note. The rest are only counted.
-const MAX_NAMED: usize = 20;
-
 /// Prints what `changes` affect, and returns whether they would break something.
 pub async fn report(cluster: &Cluster, changes: &[Change<'_>]) -> Result<bool> {
     let from = changes.iter().map(|change| &change.from.version).min().context("there is no machine")?;
@@ -117,11 +114,7 @@ fn paragraphs(findings: &[Finding]) -> String {
     }
     let mut text = String::new();
     for ((stops, note), subjects) in notes {
-        let (named, further) = subjects.split_at(subjects.len().min(MAX_NAMED));
-        text += &format!("{}: {note}:\n  {}\n", if stops { "Obstacle" } else { "Note" }, named.join("\n  "));
-        if !further.is_empty() {
-            text += &format!("  and {} more\n", further.len());
-        }
+        text += &format!("{}: {note}:\n  {}\n", if stops { "Obstacle" } else { "Note" }, subjects.join("\n  "));
     }
     text
 }

@@ -202,7 +202,7 @@ mod tests {
             Self { process, directory, functions: "" }
         }
 
-        fn run(&self, step: [&str; 2]) -> Output {
+        fn run<const N: usize>(&self, step: [&str; N]) -> Output {
             let script = format!("{SYSTEMCTL}\n{}\n{STEPS}", self.functions);
             std::process::Command::new("sh")
                 .args(["-c", &script, "xebec", "server"])
@@ -284,11 +284,14 @@ mod tests {
         let path = dir.path().canonicalize().unwrap();
         let store = path.join("server/store");
         std::fs::create_dir_all(&store).unwrap();
-        let service = Service::start(&path, &path, &store);
+        let mut service = Service::start(&path, &path, &store);
+        service.functions = "ip() { echo '2: eth1    inet 192.0.2.1/24 scope global eth1'; }";
         let listed = || String::from_utf8(service.run(["interface"]).stdout).unwrap();
-        assert!(listed().starts_with("list:\nnone is recorded"), "{}", listed());
-        std::fs::write(path.join("server/network-interface"), "eth1").unwrap();
-        assert_eq!(listed(), "list:\neth1\n");
+        assert_eq!(listed(), "list:\nnone is recorded\n");
+        for (recorded, expected) in [("eth1", "eth1"), ("eth0", "eth0, which has no address")] {
+            std::fs::write(path.join("server/network-interface"), recorded).unwrap();
+            assert_eq!(listed(), format!("list:\n{expected}\n"));
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 # The steps of `xebec upgrade` on one machine: sh -c THIS xebec ROLE STEP [ARGUMENT]. They need nothing of the version that runs there.
 set -eu
 umask 022
+# `su` leaves these out.
+PATH=$PATH:/usr/sbin:/sbin
 role=$1 unit=xebec-$1 step=$2 argument=${3-}
 
 fail() { echo "$*" >&2; exit 1; }
@@ -110,17 +112,24 @@ filter-tables)
     ;;
 interface)
     echo list:
+    if { arguments; cat "/etc/xebec/$role.yaml" "$process/environ" || true; } 2>/dev/null | tr '\0' '\n' |
+        grep -Eiq '^(--|XEBEC_)?(node.ip|advertise.address|network.interface)([=: ]|$)'; then
+        echo "a flag decides"
+        exit 0
+    fi
     # A service that runs has its data directory open.
-    { open_files; cat "/etc/xebec/$role.data-dir" 2>/dev/null || true; } |
-        while read -r one; do [ ! -s "$one/$role/network-interface" ] || awk 1 "$one/$role/network-interface"; done |
-        awk 'NR == 1; END { if (!NR) print "none is recorded, because a flag gives its address" }'
+    name=$({ open_files; cat "/etc/xebec/$role.data-dir" 2>/dev/null || true; } |
+        while read -r one; do [ ! -s "$one/$role/network-interface" ] || awk 1 "$one/$role/network-interface"; done | sed -n 1p)
+    if [ -n "$name" ] && all=$(ip -o address show scope global) && ! echo "$all" | cut -d ' ' -f 2 | grep -Fqx "$name"; then
+        name="$name, which has no address"
+    fi
+    echo "${name:-none is recorded}"
     ;;
 tunnels)
     echo list:
     data_dir=$(cat "/etc/xebec/$role.data-dir" 2>/dev/null) || data_dir=/var/lib/xebec
     cat "$data_dir/agent/network/nodes.json" 2>/dev/null || exit 0
     echo
-    PATH=$PATH:/usr/sbin:/sbin
     ip -o address | sed -n 's,^[0-9]*: \([^ ]*\) *inet6* \([^ /]*\).*,address \1 \2,p'
     bridge fdb show | sed -n 's/.* dev xebec-vxlan6* dst \([^ ]*\).*/\1/p' | while read -r to; do echo "route $(ip -o route get "$to" || true)"; done
     ;;

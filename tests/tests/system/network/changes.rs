@@ -86,6 +86,23 @@ fn machine_ignores_a_vpn_that_takes_all_traffic_and_follows_its_address_into_a_b
 }
 
 #[test]
+fn first_ipv6_address_is_that_of_the_main_tables_default_route() -> Result<()> {
+    let network = Network::new()?;
+    let flags = ["--cluster-cidr=10.42.0.0/16,fd42::/56".to_owned()];
+    let mut node = Machine::prepare(binary()?, network.host(10)?, "server", "node", &flags)?;
+    let script = "for n in 1 2; do
+            ip link add net$n type bridge; ip link set net$n up; ip address add 2001:db8:$n::10/64 dev net$n nodad
+        done
+        ip -6 route add default via fe80::1 dev net1; ip -6 route add default via fe80::1 dev net2 metric 2000
+        ip -6 route add default via fe80::1 dev net2 table 100 metric 1; ip -6 rule add table 100";
+    sh(&node, script)?;
+    node.spawn()?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    contains(&kubectl.run("get node node -o jsonpath={.status.addresses}")?, "2001:db8:1::10")
+}
+
+#[test]
 fn machine_whose_link_is_down_takes_neither_a_virtual_address_nor_that_of_another_network() -> Result<()> {
     let network = Network::new()?;
     let mut node = Machine::prepare(binary()?, network.host(10)?, "server", "node", &[])?;

@@ -48,7 +48,7 @@ fn join_names_a_closed_tunnel_port_and_undoes_nothing() -> Result<()> {
     let programs = node_programs(&binary()?)?;
     let master = FreshMachine::boot_with_runtime(programs.path(), network.host(10)?, "master")?;
     let node = FreshMachine::boot_with_runtime(programs.path(), network.host(11)?, "node")?;
-    contains(&master.run("xebec install server")?, PASSED)?;
+    contains(&master.run("xebec install server")?, "have passed. No other node is ready to be probed")?;
     master.run(
         "nft 'table inet cloud { chain c { type filter hook prerouting priority -400; udp dport 8472 drop; }; }'",
     )?;

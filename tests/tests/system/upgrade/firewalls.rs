@@ -69,7 +69,8 @@ impl Site {
     fn upgrade_stops(&self, kind: &str) -> Result<Vec<String>> {
         let before = self.machine.invocation()?;
         let mut rules = Vec::new();
-        for program in ["xebec", "./xebec"] {
+        // `su` leaves iptables out of the PATH.
+        for program in ["xebec", "./xebec", "PATH=/usr/local/bin:/usr/bin:/bin ./xebec"] {
             let printed = self.machine.fail(&format!("{program} {UPGRADE}"))?;
             contains(&printed, "Obstacle: From Xebec 0.8.0 on, a firewall's final drop")?;
             rules = quoted_after(&printed, &format!(" {kind}: "));

@@ -8,6 +8,8 @@ use serde_json::Value;
 
 /// The number of objects that one request lists.
 const PAGE: u32 = 500;
+/// The maximum number of objects that are named for one note. The rest are only counted.
+const MAX_NAMED: usize = 20;
 
 /// Calls `visit` with each object of the collection at `path`.
 pub async fn each(client: &Client, path: &str, mut visit: impl FnMut(&Value)) -> Result<()> {
@@ -39,5 +41,9 @@ pub async fn matching(client: &Client, path: &str, is_affected: impl Fn(&Value) 
         }
     };
     each(client, path, visit).await?;
+    if affected.len() > MAX_NAMED {
+        let further = affected.split_off(MAX_NAMED).len();
+        affected.push(format!("and {further} more"));
+    }
     Ok(affected)
 }
