@@ -28,7 +28,7 @@ fn request(text: &str) -> Request {
 }
 
 fn in_pool(name: &str) -> Labels {
-    [("pool".into(), name.into())].into()
+    [(k3s_load_balancer::POOL.into(), name.into())].into()
 }
 
 fn supply(pool: bool) -> Supply {
