@@ -216,6 +216,7 @@ fn allow_list(site: &Site, family: &Family) -> String {
          -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
          -A FORWARD -s {pods},{outside},{first},{second} -d {pods} -j ACCEPT\n\
          -A FORWARD -s {pods} -d {outside},{first},{second} -j ACCEPT\n\
+         -A FORWARD -i xebec0 -o xebec0 -p ipv6-icmp -j ACCEPT\n\
          -A FORWARD -j DROP",
         with_neighbours(family)
     )
