@@ -1,6 +1,6 @@
 //! A master's directory, `DATA_DIR/server`: the records that say what this master is (docs/adr/0063).
 //!
-//! A command or a start reads it once into a [`MasterDirectory`]. [`plan`] maps that and the command to steps or a rejection, and [`Work`]
+//! A command or a start reads it once into a [`MasterDirectory`]. [`plan()`] maps that and the command to steps or a rejection, and [`Work`]
 //! performs the steps. Reading never fails, so only the plan decides what a damaged record blocks.
 
 mod plan;
