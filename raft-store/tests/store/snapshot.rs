@@ -134,7 +134,8 @@ async fn store_counts_as_freshly_restored_only_until_it_is_started_or_made_a_new
     store.shutdown().await;
     drop(store);
     let restored = |path: &Path| raft_store::StoppedMember::open_if_restored(path).unwrap();
-    assert!(restored(&old).is_none() && restored(&dir.path().join("none")).is_none());
+    assert!(restored(&old).is_none());
+    assert!(raft_store::StoppedMember::open_if_restored(&dir.path().join("none")).is_err());
 
     let (ran, new) = (dir.path().join("ran"), dir.path().join("new"));
     restore(&file, &options(ran.clone())).unwrap();

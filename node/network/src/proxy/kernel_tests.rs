@@ -537,6 +537,9 @@ fn pod_traffic_passes_a_firewall_that_drops_by_default() {
             });
             assert!(status.expect("iptables runs").success());
         }
+        // The agent adds its jumps in its next round.
+        let network = testbed.network.clone();
+        testbed.node.block_on(|| async move { pod_network::configure(&network).await }).expect("network");
         for (from, to) in [
             (&testbed.pods[0], "10.42.0.3:8080"),
             (&testbed.pods[0], "10.43.0.5:80"),
