@@ -20,6 +20,8 @@ SANDBOX = Path(__file__).resolve().with_name("sandbox.sh")
 # As in .config/nextest.toml.
 TIMEOUT_SECONDS = 720
 FAILURE_LINES = 60
+# This whole-system test keeps a core busy. Among the others it would get a third of one, and come close to its timeout.
+BUSY = "chaos::a_loss_of_power"
 
 
 @dataclass(frozen=True)
@@ -86,12 +88,14 @@ def main() -> None:
     if unknown := set(chosen) - set(system.ordinary_tests()):
         sys.exit(f"error: {listing} names tests that do not exist, or are marked as slow: {', '.join(sorted(unknown))}")
     others = [(program, test) for program in built if program != system for test in program.ordinary_tests()]
+    busy = [(system, test) for test in chosen if test.startswith(BUSY)]
+    waiting = [(system, test) for test in chosen if not test.startswith(BUSY)]
 
-    print(f"==> Running {len(chosen)} whole-system tests", flush=True)
-    failed = run_all([(system, test) for test in chosen], slots)
-    print(f"==> Running {len(others)} tests of the API server and the controllers", flush=True)
+    print(f"==> Running {len(waiting)} whole-system tests", flush=True)
+    failed = run_all(waiting, slots)
+    print(f"==> Running the losses of power, and {len(others)} tests of the API server and the controllers", flush=True)
     # These compute where the others wait.
-    failed += run_all(others, max(slots // 2, 1))
+    failed += run_all(busy + others, max(slots // 2, 1))
     print(f"==> {len(chosen) + len(others) - len(failed)} passed, {len(failed)} failed")
     if failed:
         sys.exit("\n    ".join(["error: these tests failed:", *failed]))
