@@ -58,8 +58,8 @@ pub use node::{NETWORK_CHECKS, RUNTIME_CHECKS};
 pub use node_io::find_program;
 pub use node_key::NodeKey;
 pub use node_network::{
-    CLUSTER_DNS_COMMAND, DnsError, FIRST_PROBE, NodePortAddresses, POOL_STANDBY_COMMAND, ProxyMode, VirtualIp,
-    pool_standby, serve_cluster_dns,
+    CLUSTER_DNS_COMMAND, DnsError, NodePortAddresses, POOL_STANDBY_COMMAND, ProxyMode, VirtualIp, pool_standby,
+    serve_cluster_dns,
 };
 pub use offline::has_stored_pods;
 pub use preflight::{PreflightFailure, check_kernel, check_programs, check_resources};

@@ -23,6 +23,6 @@ pub use clock::ClockSteps;
 pub use failure_streak::FailureStreak;
 pub use invariant::invariant;
 pub use last_failure::LastFailure;
-pub use problem::{NODE_CONDITION, Problem};
+pub use problem::{FIRST_PROBE, NODE_CONDITION, Problem};
 pub use tick::tick;
 pub use wording::{describe, describe_chain, on_one_line, without_debug_text};

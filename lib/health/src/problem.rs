@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 /// The Node condition whose message has a line for each problem of the agent. It exists only while there are any.
 pub const NODE_CONDITION: &str = "HealthChecksFailing";
 
+/// The check that is pending from an agent's start until its probes of the pod network have passed, or one of their checks has failed.
+pub const FIRST_PROBE: &str = "first-probe";
+
 const BEFORE_FIX: &str = ". Fix: ";
 
 /// One cause for which a health check fails, with its fix.
@@ -23,6 +26,11 @@ impl Problem {
     pub fn new(check: &str, cause: impl fmt::Display, fix: impl fmt::Display) -> Self {
         let line = |text: String| text.replace('\n', " ");
         Self { check: check.to_owned(), cause: line(cause.to_string()), fix: line(fix.to_string()) }
+    }
+
+    /// Returns whether this only says that the probes have no result yet. That is no failure, or every start of an agent would be one.
+    pub fn is_pending(&self) -> bool {
+        self.check == FIRST_PROBE
     }
 
     /// Decodes the line that `Display` writes for a named check. Returns `None` for any other text.

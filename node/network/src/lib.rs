@@ -52,9 +52,7 @@ pub use family::IpFamily;
 pub use kernel::modules::missing_modules;
 pub use kernel::netns::{DIRECTORY as NETNS_DIR, prepare as prepare_netns_dir};
 pub use local_node::LocalNode;
-pub use pod_network::{
-    CNI_RESULTS, FIRST_PROBE, PROBE_LEASE_HOLDER, cni_conf_dir, final_drops, firewalld_command, passed_drops,
-};
+pub use pod_network::{CNI_RESULTS, PROBE_LEASE_HOLDER, cni_conf_dir, final_drops, firewalld_command, passed_drops};
 pub use policy::{Denied, NotEnforced, PolicyGate};
 pub use preflight::{Preflight, PreflightProblem};
 pub use proxy::{HostPort, ProxyMode};

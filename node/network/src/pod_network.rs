@@ -34,7 +34,6 @@ pub(crate) use firewall::add_iptables_hint;
 pub use firewall::{final_drops, firewalld_command, passed_drops};
 use ipnet::IpNet;
 pub use probe_leases::HOLDER as PROBE_LEASE_HOLDER;
-pub use probes::FIRST_PROBE;
 pub(crate) use probes::{FORWARDING, Probes};
 #[cfg(any(test, feature = "testbed"))]
 pub use reconcile::configure;

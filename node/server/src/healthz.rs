@@ -8,10 +8,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
-use health::{Check, Health};
+use health::{Check, FIRST_PROBE, Health, Problem};
 use node_core::error::AgentError;
 use node_io::connections;
-use node_network::FIRST_PROBE;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -40,12 +39,11 @@ pub async fn serve_healthz(port: u16, health: Health, stop: CancellationToken) -
 }
 
 /// Builds the `/healthz` response: `ok`, or a line for each problem. With `?verbose` it also has a line for each check that passes.
-/// Pending probes are no problem, or every start of the agent would be one.
 pub fn respond(health: &Health, uri: &Uri) -> (StatusCode, String) {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let verbose = parameters.any(|parameter| parameter.split('=').next() == Some("verbose"));
     let mut checks = health.checks();
-    let is_pending = checks.extract_if(.., |(name, problems)| *name == FIRST_PROBE && !problems.is_empty()).count() > 0;
+    let is_pending = checks.extract_if(.., |(_, problems)| problems.iter().any(Problem::is_pending)).count() > 0;
     let lines = checks.iter().flat_map(|(name, problems)| {
         let passed = (verbose && problems.is_empty()).then(|| format!("[+]{name} ok\n"));
         problems.iter().map(|problem| format!("[-]{problem}\n")).chain(passed)

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use health::Problem;
 use node_core::api;
-use node_network::FIRST_PROBE;
 
 use super::readiness::affects_readiness;
 
@@ -27,7 +26,7 @@ impl Lasting {
     /// Returns the problems to publish now. Those that make the node NotReady have their own grace period, and are not held back here.
     pub(super) fn update(&mut self, problems: &[Problem], now: Instant) -> Vec<Problem> {
         // A pending probe is no problem of the cluster. If it fails, another check does.
-        let problems = problems.iter().filter(|problem| problem.check != FIRST_PROBE);
+        let problems = problems.iter().filter(|problem| !problem.is_pending());
         let (required, others): (Vec<_>, Vec<_>) = problems.cloned().partition(affects_readiness);
         [required.as_slice(), self.sample(&others, now)].concat()
     }
@@ -62,6 +61,8 @@ fn shorten(problem: &Problem) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use health::FIRST_PROBE;
+
     use super::*;
 
     #[test]

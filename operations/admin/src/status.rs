@@ -37,12 +37,11 @@ pub use rows::all as rows;
 /// The timeout after which a server that has not responded counts as not ready.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the problems that the health checks of this machine's own service report, and its pending probes, each as
-/// `check: cause. Fix: …`.
-pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
+/// Returns the problems that the health checks of this machine's own service report, and its pending probes.
+pub async fn local_problems(cluster: &ClusterAccess) -> Vec<Problem> {
     let mut problems = Problems::default();
     let local = Local::ask(cluster, &mut problems).await;
-    problems.0.into_iter().chain(local.pending).map(|(_, problem)| problem.to_string()).collect()
+    problems.0.into_iter().chain(local.pending).map(|(_, problem)| problem).collect()
 }
 
 /// Returns whether the master that the kubeconfig names says that it is ready.

@@ -8,8 +8,7 @@ use admin::member::{self, Member};
 use admin::poll;
 use anyhow::{Context, Result, ensure};
 use file_util::text_file;
-use k8s_openapi::api::core::v1::Node;
-use kube::{Api, Client};
+use kube::Client;
 use machine::health_socket;
 use machine::service::Service;
 use masters::join_token::JoinToken;
@@ -117,11 +116,11 @@ async fn lacks_every_ca(url: &str, trusted: &Path) -> bool {
     !hashes.is_empty()
 }
 
-/// Returns the Nodes of the master at `url`, with the certificate of the agent in `data_dir`. They can be read only if the cluster
+/// Returns a client of the master at `url` with the certificate of the agent in `data_dir`. Its requests succeed only if the cluster
 /// accepts the agent.
-pub fn nodes(data_dir: &Path, url: &str) -> Result<Api<Node>> {
+pub fn agent_client(data_dir: &Path, url: &str) -> Result<Client> {
     let identity = data_dir.join("agent/pki/client.pem");
-    Ok(Api::all(client(url, &data_dir.join(AGENT_CA), &identity, &identity)?))
+    client(url, &data_dir.join(AGENT_CA), &identity, &identity)
 }
 
 fn client(url: &str, ca: &Path, certificate: &Path, key: &Path) -> Result<Client> {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use health::Problem;
+use health::{FIRST_PROBE, Problem};
 
-use crate::pod_network::{FIRST_PROBE, FORWARDING};
+use crate::pod_network::FORWARDING;
 use crate::services::{Endpoint, ServiceInfo, ServiceState};
 
 // The parts of a penalty. Nodes of all versions compare the sums, so the numbers must stay.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_settings::ports::PROBES as PORT;
 use futures::future::join_all;
-use health::{Check, Health};
+use health::{Check, FIRST_PROBE, Health};
 use rtnetlink::Handle;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -40,8 +40,6 @@ pub(super) const FAILURE_THRESHOLD: u32 = 5;
 const HTTPS_PORT: u16 = 443;
 const DNS_PORT: u16 = 53;
 
-/// The check that is pending from the agent's start until the probes have passed, or one of their checks has failed.
-pub const FIRST_PROBE: &str = "first-probe";
 /// The check that fails if this node itself is known not to forward packets.
 pub(crate) const FORWARDING: &str = "forwarding";
 

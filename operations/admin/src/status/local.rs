@@ -60,8 +60,8 @@ impl Local {
         {
             add_exit(service, problems);
         }
-        let pending = Vec::from_iter(problems.0.iter().filter(|(_, problem)| is_pending(problem)).cloned());
-        problems.0.retain(|(_, problem)| !is_pending(problem));
+        let pending = problems.0.iter().filter(|(_, problem)| problem.is_pending()).cloned().collect();
+        problems.0.retain(|(_, problem)| !problem.is_pending());
         Self { report, is_agent, is_witness, has_problems: !problems.0.is_empty(), pending }
     }
 
@@ -99,12 +99,8 @@ impl Local {
 
     pub fn has_problems_of_node(&self, name: &str) -> bool {
         let own = self.report.as_ref().filter(|report| report.name == name);
-        own.and_then(|report| report.node.as_ref()).is_some_and(|problems| !problems.iter().all(is_pending))
+        own.and_then(|report| report.node.as_ref()).is_some_and(|problems| !problems.iter().all(Problem::is_pending))
     }
-}
-
-fn is_pending(problem: &Problem) -> bool {
-    problem.check == node::FIRST_PROBE
 }
 
 /// Adds the end of the log of a service that does not respond because it keeps exiting.

@@ -9,8 +9,7 @@ use admin::{poll, status};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_settings::NetworkBackend;
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
-use kube::api::ListParams;
+use kube::{Api, Client};
 use machine::health_socket;
 use machine::service::{Service, State};
 
@@ -129,7 +128,7 @@ async fn passed_probes(role: &Role) -> Result<Option<&'static str>> {
         return Ok(None);
     }
     let name = role.name()?;
-    let mut probed = nodes(role).await?.list(&ListParams::default()).await?.items;
+    let mut probed = status::nodes(&client(role).await?).await?;
     probed.retain(|node| corev1_helpers::is_node_ready(node) && !status::is_unprobed(node));
     Ok(probed.iter().any(|node| node.metadata.name.as_ref() == Some(&name)).then_some(match probed.len() {
         1 => "The probes between this node's pods have passed. No other node is ready to be probed.",
@@ -137,15 +136,15 @@ async fn passed_probes(role: &Role) -> Result<Option<&'static str>> {
     }))
 }
 
-async fn nodes(role: &Role) -> Result<Api<Node>> {
+async fn client(role: &Role) -> Result<Client> {
     match role.master.as_deref() {
-        Some(url) if role.service == Service::AGENT => membership::nodes(&role.data_dir, url),
-        _ => Ok(Api::all(ClusterAccess::at(&role.data_dir).client().await?)),
+        Some(url) if role.service == Service::AGENT => membership::agent_client(&role.data_dir, url),
+        _ => ClusterAccess::at(&role.data_dir).client().await,
     }
 }
 
 async fn own_node(role: &Role) -> Result<Node> {
-    Ok(nodes(role).await?.get(&role.name()?).await?)
+    Ok(Api::all(client(role).await?).get(&role.name()?).await?)
 }
 
 /// Waits until the service reports the digest of its settings. Silence does not mean other settings: the machine may be overloaded.
@@ -272,7 +271,7 @@ pub async fn show_problems(data_dir: &Path) -> bool {
     let mut problems = Vec::new();
     let decided = poll::until(PROBE_TIMEOUT, async || {
         problems = status::local_problems(&cluster).await;
-        let is_pending = problems.iter().all(|problem| problem.starts_with(node::FIRST_PROBE));
+        let is_pending = problems.iter().all(health::Problem::is_pending);
         ensure!(problems.is_empty() || !is_pending && begun.elapsed() >= HEALTH_TIMEOUT);
         Ok(())
     });

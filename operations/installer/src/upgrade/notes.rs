@@ -4,7 +4,7 @@ mod load_balancers;
 mod objects;
 mod tunnels;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
@@ -28,9 +28,7 @@ struct Note {
 enum Affects {
     /// The objects that the function finds.
     Found(fn(&Client) -> BoxFuture<'_, Result<Vec<String>>>),
-    /// The lines that this step of `steps.sh` prints on a machine.
-    Machines(&'static str),
-    /// What the function finds in the output of this step.
+    /// What the function finds in the output of this step of `steps.sh` on a machine.
     Output(&'static str, fn(&str) -> Vec<String>),
 }
 
@@ -51,7 +49,7 @@ static NOTES: &[Note] = &[
         since: V0_8,
         stops: false,
         text: "a machine without a flag for its address waits for the interface that it used last, so check that these are right",
-        affects: Affects::Machines("interface"),
+        affects: Affects::Output("interface", |text| vec![text.to_owned()]),
     },
     Note {
         since: V0_8,
@@ -125,12 +123,13 @@ pub async fn of_objects(client: &Client, from: &Version, to: &Version) -> Result
 
 pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
+    let mut outputs = BTreeMap::new();
     for note in between(from, to) {
-        let lines = match note.affects {
-            Affects::Machines(step) => remote.lines(&[step]).await?,
-            Affects::Output(step, find) => find(&remote.lines(&[step]).await?.join("\n")),
-            Affects::Found(_) => continue,
-        };
+        let Affects::Output(step, find) = note.affects else { continue };
+        if !outputs.contains_key(step) {
+            outputs.insert(step, remote.lines(&[step]).await?.join("\n"));
+        }
+        let lines = find(&outputs[step]);
         findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
     }
     if *to < V0_8 && V0_8 <= *from {
