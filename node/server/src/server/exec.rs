@@ -1,13 +1,14 @@
 //! Handles `/exec` and `/attach`: relays a command's streams between a client's WebSocket and the container runtime. The WebSocket
 //! protocols are defined in `channels`. The connection of a client that uses SPDY is forwarded to the runtime unchanged.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Path, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::SEC_WEBSOCKET_PROTOCOL;
 use axum::response::Response;
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
+use futures::{Sink, SinkExt, Stream, StreamExt};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Pod;
 use node_core::pod_set::PodSet;
@@ -244,7 +245,7 @@ impl Session {
     }
 
     async fn run(self, socket: WebSocket, protocol: &'static Protocol) -> std::io::Result<()> {
-        let relay = Relay { streams: self.streams, protocol };
+        let relay = Relay { streams: self.streams, protocol, awaits_client: AtomicBool::new(false) };
         let (mut client, mut messages) = socket.split();
         let (pings, pinged) = mpsc::channel(MAX_PENDING_PINGS);
         let result = tokio::select! {
@@ -257,19 +258,23 @@ impl Session {
     }
 }
 
-type Client = SplitSink<WebSocket, Message>;
+trait Client: Sink<Message, Error = axum::Error> + Unpin {}
+
+impl<T: Sink<Message, Error = axum::Error> + Unpin> Client for T {}
 
 /// Relays messages between a client and the runtime. Neither direction waits for the other, since a command may write a lot before it has
 /// read all its input.
 struct Relay {
     streams: Vec<(StreamId, u8)>,
     protocol: &'static Protocol,
+    /// Whether output is held up by a client that reads slowly.
+    awaits_client: AtomicBool,
 }
 
 impl Relay {
     async fn to_runtime(
         &self,
-        messages: &mut SplitStream<WebSocket>,
+        messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin),
         mut writer: OwnedWriteHalf,
         mut pinged: mpsc::Receiver<Vec<u8>>,
     ) -> std::io::Result<()> {
@@ -282,6 +287,8 @@ impl Relay {
                     Some(Ok(Message::Close(_))) | None => return Ok(()),
                     // A message beyond the limit, or a client that went without a word.
                     Some(Err(error)) => return Err(std::io::Error::other(error)),
+                    // The command may have ended. The runtime's kernel would then answer with a reset, and drop the output that it still holds.
+                    Some(Ok(Message::Ping(_))) if self.awaits_client.load(Ordering::Relaxed) => Ok(()),
                     // The runtime closes a session that has carried no frame for four hours.
                     Some(Ok(Message::Ping(_))) => writer.write_all(&spdy::ping()).await,
                     Some(Ok(Message::Pong(_))) => Ok(()),
@@ -297,7 +304,7 @@ impl Relay {
     async fn to_client(
         &self,
         mut reader: OwnedReadHalf,
-        client: &mut Client,
+        client: &mut impl Client,
         pings: mpsc::Sender<Vec<u8>>,
     ) -> std::io::Result<()> {
         self.signal_ready(client).await.map_err(std::io::Error::other)?;
@@ -312,7 +319,10 @@ impl Relay {
                     Ok(())
                 }
                 Ok(Frame::Data { stream, fin, payload }) => {
-                    self.send_to_client(stream, fin, payload, &mut status, client).await
+                    self.awaits_client.store(true, Ordering::Relaxed);
+                    let sent = self.send_to_client(stream, fin, payload, &mut status, client).await;
+                    self.awaits_client.store(false, Ordering::Relaxed);
+                    sent
                 }
                 Ok(Frame::Reset { .. } | Frame::Other) => Ok(()),
                 Ok(Frame::GoAway) | Err(_) => {
@@ -326,7 +336,7 @@ impl Relay {
 
     /// Tells the client of an exec or attach session that its streams are open, by sending an empty WebSocket message on the first channel
     /// that the client reads.
-    async fn signal_ready(&self, client: &mut Client) -> Result<(), axum::Error> {
+    async fn signal_ready(&self, client: &mut impl Client) -> Result<(), axum::Error> {
         let mut outputs = [STDOUT, STDERR].into_iter();
         let first = outputs.find(|channel| self.stream(*channel).is_some());
         let first_message = self.protocol.message(first.unwrap_or(ERROR), &[]);
@@ -363,7 +373,7 @@ impl Relay {
         fin: bool,
         payload: Vec<u8>,
         status: &mut Option<Vec<u8>>,
-        client: &mut Client,
+        client: &mut impl Client,
     ) -> Result<(), axum::Error> {
         let Some(channel) = self.streams.iter().find(|(s, _)| *s == stream).map(|(_, c)| *c) else {
             return Ok(());
@@ -382,7 +392,7 @@ impl Relay {
 
     /// Sends the command's exit status to the client of an exec or attach session. It takes the value out of `status`, so that it is sent
     /// at most once.
-    async fn send_status(&self, status: &mut Option<Vec<u8>>, client: &mut Client) -> Result<(), axum::Error> {
+    async fn send_status(&self, status: &mut Option<Vec<u8>>, client: &mut impl Client) -> Result<(), axum::Error> {
         let Some(status) = status.take() else {
             return Ok(());
         };
@@ -396,7 +406,49 @@ impl Relay {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::io::AsyncReadExt;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::timeout;
+
     use super::*;
+
+    #[tokio::test]
+    async fn ping_reaches_the_runtime_only_while_no_output_waits_for_the_client() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (reader, writer) = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap().into_split();
+        let (mut runtime, _) = listener.accept().await.unwrap();
+        let relay =
+            Relay { streams: vec![(1, STDOUT)], protocol: &PROTOCOLS[0], awaits_client: AtomicBool::new(false) };
+        let (mut input, mut messages) = futures::channel::mpsc::channel(0);
+        let (client, mut output) = futures::channel::mpsc::channel(0);
+        let mut client = client.sink_map_err(axum::Error::new);
+        let (pings, pinged) = mpsc::channel(1);
+        let script = async {
+            let ping = || Ok(Message::Ping(Vec::new().into()));
+            let mut received = spdy::ping();
+            output.next().await.expect("the sign that the streams are open");
+            runtime.write_all(&spdy::data(1, b"output", false)).await.unwrap();
+            while !relay.awaits_client.load(Ordering::Relaxed) {
+                tokio::task::yield_now().await;
+            }
+            input.send(ping()).await.unwrap();
+            assert!(timeout(Duration::from_millis(100), runtime.read_exact(&mut received)).await.is_err());
+
+            output.next().await.expect("the output");
+            tokio::task::yield_now().await;
+            input.send(ping()).await.unwrap();
+            runtime.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, spdy::ping());
+        };
+        tokio::select! {
+            biased;
+            ended = relay.to_client(reader, &mut client, pings) => panic!("{ended:?}"),
+            ended = relay.to_runtime(&mut messages, writer, pinged) => panic!("{ended:?}"),
+            () = script => {}
+        }
+    }
 
     #[test]
     fn exec_query_is_parsed_into_stream_options() {
