@@ -72,8 +72,10 @@ fn listeners(role: &Role) -> Vec<Listener> {
     let mut ports = Vec::new();
     if let Role::Server(args) = role {
         let own = super::server::expected_address(args).unwrap_or(any);
+        let is_test_copy = masters::copy::is_test_copy(&args.data_dir.join("server"));
+        let api_port = if is_test_copy { masters::copy::api_port(args.https_port) } else { args.https_port };
         ports.extend([
-            ("https-port", args.bind_address, args.https_port),
+            ("https-port", args.bind_address, api_port),
             ("store-peer-port", own, args.store_peer_port),
             ("store-client-port", own, args.store_client_port),
         ]);

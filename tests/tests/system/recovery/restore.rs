@@ -210,6 +210,8 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     on(&copy, &["cluster", "reset"])?;
     start(&mut copy)?;
     contains(&xebec(&copy.kubeconfig(), &["cluster", "settings"])?, "This cluster is a copy")?;
+    // No service runs this master, so the check finds its port taken.
+    contains(&format!("{:?}", on(&copy, &["check", "server"])), ":26443")?;
     ensure!(signing_key(&copy)? == rotated, "the copy has the key of the snapshot that was restored first");
     copy.kubectl()?.run("get configmap after-the-reset")?;
     write(&third.kubectl()?, "at-last")?;

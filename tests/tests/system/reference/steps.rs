@@ -28,7 +28,11 @@ fn step(name: &str, interrupts: &[Part], action: impl Fn(&mut Site) -> Result<()
 pub fn upgrades() -> Vec<Step> {
     // A version may bring another manifest for Traefik.
     let versions = [Part::Api, Part::namespace("traefik")];
-    let upgrade = |site: &mut Site| site.xebec(&format!("upgrade {BUILD}")).map(drop);
+    let upgrade = |site: &mut Site| {
+        site.xebec(&format!("upgrade {BUILD}"))?;
+        // The upgrade notes ask for this.
+        eventually("VXLAN is filtered", TIMEOUT, || site.xebec("cluster settings --set vxlan-filter=true")).map(drop)
+    };
     vec![
         step("the cluster is upgraded", &versions, upgrade),
         step("the cluster is rolled back", &versions, |site| site.xebec("upgrade --rollback").map(drop)),
