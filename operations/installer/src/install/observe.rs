@@ -49,7 +49,7 @@ impl Progress {
         }
         self.next = Instant::now() + PROGRESS_PERIOD;
         for problem in status::local_problems(&self.cluster).await {
-            if self.shown.insert(problem.clone()) {
+            if self.shown.insert(problem.to_string()) {
                 say(format_args!("Waiting: {problem}"));
             }
         }
