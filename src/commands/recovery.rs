@@ -137,17 +137,19 @@ async fn restore(master: &LocalMaster, mut prepared: Restore, intent: Intent) ->
         }
         None => println!("The snapshot has Kubernetes {version}."),
     }
+    let server = master.server();
     let commit = move || {
         let restored = prepared.commit(intent)?;
+        let attended = (intent.purpose == Purpose::Replace).then(|| masters::attend_restore(&server)).transpose()?;
         println!("The snapshot is restored.");
         print_changes(&restored);
         match intent.purpose {
             Purpose::Replace => println!("{NEXT_STEPS}"),
             Purpose::TestCopy => println!("{TEST_COPY}"),
         }
-        Ok(())
+        Ok(attended)
     };
-    master.while_stopped(commit).await
+    master.while_stopped(commit).await.map(drop)
 }
 
 async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {

@@ -8,6 +8,7 @@ mod rejection;
 mod work;
 
 use std::collections::BTreeSet;
+use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -90,7 +91,8 @@ pub(crate) struct Restoring {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Replacement {
     pub peer_urls: BTreeSet<String>,
-    /// The cluster whose quorum is no obstacle, because this master was a ready member of it.
+    /// The cluster whose quorum is no obstacle: the restored one, or that of which this master was a ready member. The latter counts only
+    /// while the command waits for the start, because later the others have taken writes, and may have removed this master.
     pub exempt: Option<u64>,
 }
 
@@ -160,6 +162,8 @@ pub struct MasterDirectory {
     /// Only [`Self::read_stopped`] looks for it.
     pub(crate) unstarted: Option<Unstarted>,
     pub(crate) restoring: Recorded<Restoring>,
+    /// Whether the command that has written that record still runs: see [`attend_restore`].
+    pub(crate) is_attended: bool,
     pub(crate) joined: Recorded<Joined>,
     pub(crate) rejoin: Recorded<RejoinRequest>,
     /// The notice of the restore or reset that has left this master out.
@@ -175,6 +179,13 @@ pub struct MasterDirectory {
     pub(crate) is_node: bool,
     /// Whether a restore or rejoin is committed, and its files are not all in place.
     pub(crate) is_staged: bool,
+}
+
+/// Tells the next start that the command of a `--replace` waits for it, until the returned file is closed.
+pub fn attend_restore(server: &Path) -> std::io::Result<File> {
+    let record = File::open(server.join(RESTORING))?;
+    record.lock()?;
+    Ok(record)
 }
 
 impl MasterDirectory {
@@ -194,6 +205,8 @@ impl MasterDirectory {
             store,
             unstarted: None,
             restoring,
+            is_attended: File::open(server.join(RESTORING))
+                .is_ok_and(|record| matches!(record.try_lock_shared(), Err(TryLockError::WouldBlock))),
             joined: Recorded::read(&server.join(JOINED)),
             rejoin: Recorded::read(&server.join(REJOIN)),
             left_out: Recorded::read(&server.join(LEFT_OUT)),

@@ -70,7 +70,7 @@ pub use ca_expiry::monitor as monitor_ca_expiry;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use contents::Contents;
 pub use crash_loop::CrashLoopBackoff;
-pub use directory::{MasterDirectory, Purpose, Rejection, purpose_commands};
+pub use directory::{MasterDirectory, Purpose, Rejection, attend_restore, purpose_commands};
 pub use disk::monitor as monitor_disk;
 pub use embedded_store::EmbeddedStore;
 pub use endpoint::Masters;

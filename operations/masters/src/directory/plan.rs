@@ -217,8 +217,9 @@ fn start(directory: &MasterDirectory, flags: StartFlags<'_>, around: Surrounding
     let joined = directory.joined.present();
     let bootstrap = joined.map_or(Bootstrap::Alone, |joined| Bootstrap::Existing { members: joined.members.clone() });
     if directory.store.exists() {
+        let is_exempt = |cluster: &u64| directory.is_attended || directory.store.present() == Some(cluster);
         if let Some(replacement) = directory.replacement()
-            && let Err(reason) = refuse_quorum(around, replacement.exempt)
+            && let Err(reason) = refuse_quorum(around, replacement.exempt.filter(is_exempt))
         {
             // A start that only failed would be repeated until the original is silent for a moment.
             return Ok(Plan { steps: vec![Step::RecordRestore(None)], next: Next::AwaitPurpose(reason) });
@@ -273,12 +274,7 @@ fn restore(
             // A running clone of a sole master is ready too, and has the id of a cluster that it is no member of.
             let is_own = |url: &String| directory.peers().contains(url) || around.is_local(url);
             let is_ready_member = facts.was_ready && around.quorums.keys().all(is_own);
-            let exempt = if is_ready_member || keeps_members {
-                directory.store.present().copied()
-            } else {
-                // The repetition of a restore whose master has not started yet.
-                directory.replacement().and_then(|pending| pending.exempt)
-            };
+            let exempt = directory.store.present().copied().filter(|_| is_ready_member || keeps_members);
             refuse_quorum(around, exempt)?;
             let replacement = Replacement { peer_urls: succession.peer_urls.clone(), exempt };
             if !keeps_members {

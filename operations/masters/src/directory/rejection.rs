@@ -87,7 +87,8 @@ impl fmt::Display for Rejection {
             Reason::OriginalHasQuorum { peer_urls } => format!(
                 "--replace is refused, because the cluster has a quorum at {}: it would lose every write since the backup. To replace \
                  only this master, {one_master}; a new machine joins with `xebec install server --join`. To take the whole cluster \
-                 back to the backup, first stop the other masters (`systemctl stop xebec-server`) and a witness, and restore again",
+                 back to the backup, first stop the other masters (`systemctl stop xebec-server`) and a witness, and restore again. \
+                 A master that was only stopped can be started instead, and restored when it is ready",
                 peer_urls.join(", ")),
             Reason::ResetBesideQuorum => format!(
                 "this master was not ready, but its cluster has a quorum. A reset would stop the other masters, and lose their \

@@ -228,16 +228,22 @@ fn replacement_serves_only_if_the_original_has_no_quorum_or_this_master_was_read
         };
         assert!(may_end(place), "{before:?} {place:?}");
         let repeated = RestoreFacts { was_ready: false, is_in_place: false, ..facts };
-        assert!(after.plan(Command::Restore(repeated), place).is_ok(), "it cannot be repeated: {before:?}");
+        assert_eq!(after.plan(Command::Restore(repeated), place).is_ok(), place.quorum.is_none(), "{before:?}");
         let rejoin = after.plan(Command::Rejoin(&request()), place).unwrap().steps;
         let mut abandoned = after.after(&rejoin, rejoin.len());
         abandoned.remove(REJOIN);
         assert!(!abandoned.serves(SILENT), "a rejoin that fails leads to the replacement: {before:?}");
         assert!(after.ends.contains(&ORIGINAL) || is_one_of_several, "{before:?}");
         assert!(!after.directory.copy.exists() && after.serves(SILENT) && after.serves(AT_MASTER), "{before:?}");
+        let mut attended = after.clone();
+        attended.directory.is_attended = true;
+        assert!(attended.serves(place), "{before:?} {place:?}");
         for first in PLACES {
+            assert!(!attended.serves(first) || may_end(first), "{before:?} {first:?}");
+            // The command has died, and the master starts some time later.
             let (serves, started) = after.start(first);
-            assert!(!serves || may_end(first), "{before:?} {first:?}");
+            let is_own_quorum = is_one_of_several && first.quorum == Some(ORIGINAL);
+            assert!(!serves || first.quorum.is_none() || is_own_quorum, "{before:?} {first:?}");
             assert!(serves || !started.serves(SILENT), "a moment of silence undoes the rejection: {before:?}");
         }
     });

@@ -187,6 +187,33 @@ fn node_keeps_its_service_if_the_master_that_it_is_to_join_does_not_respond() ->
 }
 
 #[test]
+fn master_whose_restore_was_interrupted_does_not_replace_the_cluster_at_a_later_start() -> Result<()> {
+    let network = Network::new()?;
+    let [first, second, third] = [boot(&network, 1)?, boot(&network, 2)?, boot(&network, 3)?];
+    first.run(INSTALL)?;
+    for other in [&second, &third] {
+        other.run(&format!("{INSTALL} --join https://{}:6443", first.host.address))?;
+    }
+    eventually("all vote", WAIT_TIMEOUT, || first.run("xebec status"))?;
+    first.run("xebec snapshot save /root/snapshot")?;
+    let restore = "xebec cluster restore /root/snapshot --replace";
+    let drop_ins = "/etc/systemd/system/xebec-server.service.d";
+    first.run(&format!(
+        "mkdir -p {drop_ins}; printf '[Unit]\\nRefuseManualStart=yes' >{drop_ins}/no.conf; systemctl daemon-reload"
+    ))?;
+    contains(&first.fail(restore)?, "The snapshot is restored")?;
+
+    first.run(&format!("rm {drop_ins}/no.conf; systemctl daemon-reload; systemctl start --no-block xebec-server"))?;
+    eventually("it waits", WAIT_TIMEOUT, || contains(&first.fail("xebec status")?, "the cluster has a quorum"))?;
+    second.run("xebec status --check api")?;
+
+    first.run("xebec cluster rejoin")?;
+    eventually("all vote again", WAIT_TIMEOUT, || first.run("xebec status"))?;
+    first.run(restore)?;
+    eventually("the others stop", WAIT_TIMEOUT, || contains(&second.fail("xebec status")?, "cluster rejoin"))
+}
+
+#[test]
 fn rollback_brings_back_a_master_that_does_not_start_whether_or_not_another_serves() -> Result<()> {
     let network = Network::new()?;
     let [first, second, third] = [boot(&network, 1)?, boot(&network, 2)?, boot(&network, 3)?];
