@@ -66,7 +66,7 @@ pub(crate) fn fix(error: &NetworkError) -> Option<String> {
         NetworkError::TunnelPortInUse(_) => {
             "remove the device or stop the program that has the port; `ip -d link` and `ss -lunp` show them".to_owned()
         }
-        NetworkError::NoInterface(_) => "correct --network-interface; `ip address` lists the devices".to_owned(),
+        NetworkError::NoInterface(_) => "start its VPN or bring it up, or correct --network-interface; `ip address` lists the devices".to_owned(),
         NetworkError::NoRoute { .. } => {
             "restore this machine's own address and routes, as a restart of its network service does, or correct that node's --node-ip"
                 .to_owned()

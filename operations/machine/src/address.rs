@@ -10,7 +10,7 @@ use health::{Check, Health};
 use node::SecondAddress;
 use tokio::time::sleep;
 
-use crate::detect::{Assigned, Search, addresses, is_beside, is_link_local, second};
+use crate::detect::{Assigned, Search, addresses, is_beside, is_link_local, is_public_ipv6, is_unique_local, second};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
@@ -73,14 +73,10 @@ fn second_changed(primary: IpAddr, current: Option<IpAddr>, health: &Health) -> 
         let Some(current) = current else {
             return second_appears(primary).await;
         };
+        let detect =
+            |_: Option<&str>| second(primary).filter(|(_, new)| !is_beside(primary, current) || is_public_ipv6(*new));
         // A router that announces a private prefix may only have lost its public one for a while.
-        let is_private = matches!(current, IpAddr::V6(address) if address.is_unique_local());
-        let detect = |_: Option<&str>| {
-            let is_better =
-                |new: IpAddr| !is_beside(primary, current) || matches!(new, IpAddr::V6(new) if !new.is_unique_local());
-            second(primary).filter(|(_, new)| is_better(*new))
-        };
-        follow(current, detect, |current| !is_private && is_beside(primary, current), &check).await;
+        follow(current, detect, |current| !is_unique_local(current) && is_beside(primary, current), &check).await;
     })
 }
 

@@ -75,27 +75,32 @@ impl Search {
         InterfaceRecord::read(self.folder.as_deref()?)
     }
 
-    /// Records that the machine has its address there. One that only stands in until DHCP responds is not kept.
-    pub(super) fn note(&self, (interface, address): Assigned) {
-        if let Some(folder) = &self.folder {
-            InterfaceRecord { interface, address: (!is_link_local(address)).then_some(address) }.write(folder);
-        }
+    /// Records that the machine has its address there. One that only stands in until DHCP responds, or until a public prefix returns,
+    /// leaves the recorded address as it is.
+    pub(super) fn note(&self, (interface, new): Assigned) {
+        let Some(folder) = &self.folder else { return };
+        let last = self.record().filter(|record| record.interface == interface).and_then(|record| record.address);
+        let stands_in = is_link_local(new) || (is_unique_local(new) && last.is_some_and(is_public_ipv6));
+        InterfaceRecord { interface, address: if stands_in { last } else { Some(new) } }.write(folder);
     }
 
     pub(super) fn assigned(&self) -> Option<Assigned> {
-        self.choose(&lasting_addresses(), self.default_source(), self.record())
+        let (source, record) = (self.default_source(), self.record());
+        let mut lasting = lasting_addresses();
+        if let Some(last) = record.as_ref().and_then(|record| record.address) {
+            // A VPN that the flag names may have only addresses without a subnet.
+            let is_real = |own: &Assigned| self.interface.is_some() || !is_virtual(own, source.as_ref());
+            lasting.retain(|own| own.1 == last || (!is_link_local(own.1) && is_real(own)));
+        }
+        self.choose(&lasting, source, record)
     }
 
-    /// Detects the address that takes the place of a lost one. One with the prefix /32 does so only as the source of the default route:
-    /// otherwise it is a virtual address, which keepalived or kube-vip has left on the interface.
+    /// Detects the address that takes the place of one that `interface`, or else the recorded one, has lost.
     pub(super) fn successor(&self, interface: Option<&str>) -> Option<Assigned> {
         let (mut lasting, source) = (lasting_addresses(), self.default_source());
-        lasting.retain(|own| source.as_ref() == Some(own) || !has_no_subnet(own.1));
-        self.choose(
-            &lasting,
-            source,
-            interface.map(|name| InterfaceRecord { interface: name.to_owned(), address: None }),
-        )
+        lasting.retain(|own| !is_virtual(own, source.as_ref()));
+        let seen = interface.map(|name| InterfaceRecord { interface: name.to_owned(), address: None });
+        self.choose(&lasting, source, seen.or_else(|| self.record()))
     }
 
     /// Returns the source address that the kernel would use for the main table's default route, and the interface that has that address.
@@ -136,11 +141,23 @@ impl Search {
             let mut real = all.filter(|(name, _)| name != "lo" && !name.starts_with("br-"));
             return real.next().filter(|_| real.next().is_none()).cloned();
         };
-        // The last address may only have stood in for the one that the default route has now.
-        let last = last.filter(|_| source.as_ref().is_none_or(|(name, _)| name != interface));
         let own = all.filter(|(name, _)| name == interface);
         own.min_by_key(|own| (Some(own.1) != last, Some(*own) != source.as_ref(), is_link_local(own.1))).cloned()
     }
+}
+
+/// Returns whether keepalived or kube-vip has put this address on its interface: it has the prefix /32, and is not the `source` of the
+/// default route.
+fn is_virtual(own: &Assigned, source: Option<&Assigned>) -> bool {
+    source != Some(own) && has_no_subnet(own.1)
+}
+
+pub(super) fn is_unique_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unique_local())
+}
+
+pub(super) fn is_public_ipv6(address: IpAddr) -> bool {
+    address.is_ipv6() && !is_unique_local(address)
 }
 
 pub(super) fn is_link_local(address: IpAddr) -> bool {
@@ -247,6 +264,21 @@ mod tests {
     }
 
     #[test]
+    fn address_that_only_stands_in_is_not_recorded() {
+        for (last, new, expected) in [
+            ("192.0.2.1", "169.254.0.1", "192.0.2.1"),
+            ("192.0.2.1", "192.0.2.9", "192.0.2.9"),
+            ("2001:db8::1", "fd00::1", "2001:db8::1"),
+            ("fd00::1", "fd00::9", "fd00::9"),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let search = Search { is_ipv6: false, interface: None, folder: Some(folder.path().to_owned()) };
+            [last, new].into_iter().for_each(|address| search.note(("eth0".to_owned(), address.parse().unwrap())));
+            assert_eq!(search.record().and_then(|record| record.address), expected.parse().ok());
+        }
+    }
+
+    #[test]
     fn machine_leaves_its_recorded_interface_only_for_a_flag_or_with_its_address() {
         let assigned =
             |text: &str| text.split_once(' ').map(|(name, ip)| (name.to_owned(), ip.parse().unwrap())).unwrap();
@@ -254,7 +286,7 @@ mod tests {
             (None, "wwan0 100.64.0.2", None),
             (None, "wwan0 100.64.0.2,eth0 192.0.2.9", Some("eth0 192.0.2.9")),
             (None, "wwan0 100.64.0.2,eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
-            (None, "eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.9")),
+            (None, "eth0 192.0.2.9,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
             (None, "wwan0 100.64.0.2,br0 192.0.2.1", Some("br0 192.0.2.1")),
             (None, "tun0 192.0.2.1,eth0 192.0.2.1", Some("eth0 192.0.2.1")),
             (None, "kube-ipvs0 192.0.2.1", None),

@@ -32,16 +32,20 @@ use super::outcome::Outcome;
 /// The data of the ConfigMap `coredns-custom`: the text of each file, by key.
 pub(super) type Files = BTreeMap<String, String>;
 
-/// Returns the keys of `edited` that do not parse and keep their text in `former`, as CoreDNS keeps its configuration. A key that newly asks for
-/// protection is not among them, so that it fails closed.
+/// Returns the keys of `edited` that keep their text in `former`, as CoreDNS keeps its configuration: those that do not parse, and those
+/// that lose their protection to a new mistake. A key that newly asks for protection is not among them, so that it fails closed.
 pub(super) fn kept_keys(edited: &Files, former: &Files) -> Vec<String> {
     let keeps = |key: &String, text: &String| {
-        let is_usable = |old: &String| {
-            syntax::parse(old).is_ok() && (protection::is_mentioned_in(old) || !protection::is_mentioned_in(text))
+        let is_read = key.ends_with(".override") || key.ends_with(".server");
+        let Some(old) = former.get(key).filter(|old| is_read && syntax::parse(old).is_ok()) else {
+            return false;
         };
-        (key.ends_with(".override") || key.ends_with(".server"))
-            && syntax::parse(text).is_err()
-            && former.get(key).is_some_and(is_usable)
+        let mistakes = |files| Custom::read(files, &[]).1.iter().filter(|problem| problem.key == *key).count();
+        match (protection::is_mentioned_in(old), protection::is_mentioned_in(text)) {
+            (false, true) => false,
+            (true, false) if mistakes(edited) > mistakes(former) => true,
+            _ => syntax::parse(text).is_err(),
+        }
     };
     edited.iter().filter(|(key, text)| keeps(key, text)).map(|(key, _)| key.clone()).collect()
 }

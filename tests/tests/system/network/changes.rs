@@ -124,6 +124,7 @@ fn machine_whose_link_is_down_takes_neither_a_virtual_address_nor_that_of_anothe
     node.kill()?;
     // After a power cut, another network may be up first.
     sh(&node, "ip -4 address flush dev eth0; ip route add default via 198.51.100.1")?;
+    sh(&node, "ip address add 169.254.7.10/16 dev eth0; ip address add 192.0.2.7/32 dev eth0")?;
     node.spawn()?;
     eventually("it waits", TIMEOUT, || {
         contains(

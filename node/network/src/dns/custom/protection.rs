@@ -5,9 +5,9 @@
 
 use super::{Directive, Files, MOUNT, syntax};
 
-/// Returns whether a target of `forward` has a scheme other than that of plain DNS.
+/// Returns whether a target of `forward` has a scheme other than that of plain DNS, even if a slash is missing after `tls:`.
 pub(super) fn is_encrypted(target: &str) -> bool {
-    target.split_once("://").is_some_and(|(scheme, _)| scheme != "dns")
+    target.starts_with("tls:") || target.split_once("://").is_some_and(|(scheme, _)| scheme != "dns")
 }
 
 /// Returns whether a directive protects names, or imports a directive that does.

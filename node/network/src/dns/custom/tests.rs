@@ -343,6 +343,12 @@ proptest! {
 }
 
 #[test]
+fn forward_over_tls_that_lacks_a_slash_fails_closed() {
+    let files = Files::from([("a.override".to_owned(), "forward . tls:/192.0.2.1".to_owned())]);
+    assert!(Custom::read(&files, &[]).1.iter().any(Problem::fails_names));
+}
+
+#[test]
 fn key_that_does_not_parse_keeps_its_last_valid_text_unless_it_newly_asks_for_protection() {
     const PLAIN: &str = "corp.example {\n forward . 192.0.2.1\n}";
     const TLS: &str = "corp.example {\n forward . tls://192.0.2.1\n}";
@@ -354,6 +360,8 @@ fn key_that_does_not_parse_keeps_its_last_valid_text_unless_it_newly_asks_for_pr
         (Some(PLAIN.to_owned()), cut(TLS), false),
         (Some(cut(TLS)), cut(TLS), false),
         (None, cut(TLS), false),
+        (Some(TLS.to_owned()), TLS.replace("forward", "froward"), true),
+        (Some(TLS.to_owned()), TLS.replace("tls:", "tls"), true),
     ] {
         let files = |text: Option<String>| Files::from_iter(text.map(|text| ("corp.server".to_owned(), text)));
         let kept = kept_keys(&files(Some(edited.clone())), &files(former.clone()));
