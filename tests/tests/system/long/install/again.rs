@@ -207,6 +207,7 @@ fn master_whose_restore_was_interrupted_does_not_replace_the_cluster_at_a_later_
     eventually("it waits", WAIT_TIMEOUT, || contains(&first.fail("xebec status")?, "the cluster has a quorum"))?;
     second.run("xebec status --check api")?;
 
+    second.run("xebec member remove master-1")?;
     first.run(&format!("xebec cluster rejoin --join https://{}:6443", second.host.address))?;
     eventually("all vote again", WAIT_TIMEOUT, || first.run("xebec status"))?;
     first.run(restore)?;
