@@ -10,7 +10,7 @@ use health::{Check, Health};
 use node::SecondAddress;
 use tokio::time::sleep;
 
-use crate::detect::{Assigned, Search, addresses, is_beside, is_link_local, is_public_ipv6, is_unique_local, second};
+use crate::detect::{Assigned, Search, addresses, is_beside, is_link_local, second};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed.
@@ -78,6 +78,14 @@ fn second_changed(primary: IpAddr, current: Option<IpAddr>, health: &Health) -> 
         // A router that announces a private prefix may only have lost its public one for a while.
         follow(current, detect, |current| !is_unique_local(current) && is_beside(primary, current), &check).await;
     })
+}
+
+fn is_unique_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unique_local())
+}
+
+fn is_public_ipv6(address: IpAddr) -> bool {
+    address.is_ipv6() && !is_unique_local(address)
 }
 
 async fn second_appears(primary: IpAddr) {

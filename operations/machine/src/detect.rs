@@ -75,19 +75,18 @@ impl Search {
         InterfaceRecord::read(self.folder.as_deref()?)
     }
 
-    /// Records that the machine has its address there. One that only stands in until DHCP responds, or until a public prefix returns,
-    /// leaves the recorded address as it is.
-    pub(super) fn note(&self, (interface, new): Assigned) {
-        let Some(folder) = &self.folder else { return };
-        let last = self.record().filter(|record| record.interface == interface).and_then(|record| record.address);
-        let stands_in = is_link_local(new) || (is_unique_local(new) && last.is_some_and(is_public_ipv6));
-        InterfaceRecord { interface, address: if stands_in { last } else { Some(new) } }.write(folder);
+    /// Records that the machine has its address there. One that only stands in until DHCP responds is not kept.
+    pub(super) fn note(&self, (interface, address): Assigned) {
+        if let Some(folder) = &self.folder {
+            InterfaceRecord { interface, address: (!is_link_local(address)).then_some(address) }.write(folder);
+        }
     }
 
     pub(super) fn assigned(&self) -> Option<Assigned> {
         let (source, record) = (self.default_source(), self.record());
         let mut lasting = lasting_addresses();
-        if let Some(last) = record.as_ref().and_then(|record| record.address) {
+        let applies = |record: &&InterfaceRecord| self.interface.as_ref().is_none_or(|name| *name == record.interface);
+        if let Some(last) = record.as_ref().filter(applies).and_then(|record| record.address) {
             // A VPN that the flag names may have only addresses without a subnet.
             let is_real = |own: &Assigned| self.interface.is_some() || !is_virtual(own, source.as_ref());
             lasting.retain(|own| own.1 == last || (!is_link_local(own.1) && is_real(own)));
@@ -150,14 +149,6 @@ impl Search {
 /// default route.
 fn is_virtual(own: &Assigned, source: Option<&Assigned>) -> bool {
     source != Some(own) && has_no_subnet(own.1)
-}
-
-pub(super) fn is_unique_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V6(address) if address.is_unique_local())
-}
-
-pub(super) fn is_public_ipv6(address: IpAddr) -> bool {
-    address.is_ipv6() && !is_unique_local(address)
 }
 
 pub(super) fn is_link_local(address: IpAddr) -> bool {
@@ -260,21 +251,6 @@ mod tests {
             let source = source.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
             let found = search.choose(&lasting, source, None).map(|(_, ip)| ip.to_string());
             assert_eq!(found.as_deref(), expected, "{interface:?}");
-        }
-    }
-
-    #[test]
-    fn address_that_only_stands_in_is_not_recorded() {
-        for (last, new, expected) in [
-            ("192.0.2.1", "169.254.0.1", "192.0.2.1"),
-            ("192.0.2.1", "192.0.2.9", "192.0.2.9"),
-            ("2001:db8::1", "fd00::1", "2001:db8::1"),
-            ("fd00::1", "fd00::9", "fd00::9"),
-        ] {
-            let folder = tempfile::tempdir().unwrap();
-            let search = Search { is_ipv6: false, interface: None, folder: Some(folder.path().to_owned()) };
-            [last, new].into_iter().for_each(|address| search.note(("eth0".to_owned(), address.parse().unwrap())));
-            assert_eq!(search.record().and_then(|record| record.address), expected.parse().ok());
         }
     }
 

@@ -203,8 +203,9 @@ impl Supervisor {
                 () = sleep(PROBE_PERIOD), if !sources.config_check.passes() || !rejections.is_empty() => {}
             }
             let is_serving = || !self.config.addresses.iter().all(|address| sources.is_replaced(*address));
-            let outdated =
-                kept.borrow().first().map(|key| format!("{key} does not parse, so its last valid text is used"));
+            let outdated = kept.borrow().first().map(|key| {
+                format!("{key} has a mistake, which an Event of the ConfigMap names, so its last valid text is used")
+            });
             let first = rejections.first().cloned().or(outdated).filter(|_| is_serving());
             sources.config_check.fail_each(first.map(|rejection| (format!("coredns-custom: {rejection}"), FIX)));
         }

@@ -217,9 +217,8 @@ fn start(directory: &MasterDirectory, flags: StartFlags<'_>, around: Surrounding
     let joined = directory.joined.present();
     let bootstrap = joined.map_or(Bootstrap::Alone, |joined| Bootstrap::Existing { members: joined.members.clone() });
     if directory.store.exists() {
-        let is_exempt = |cluster: &u64| directory.is_attended || directory.store.present() == Some(cluster);
         if let Some(replacement) = directory.replacement()
-            && let Err(reason) = refuse_quorum(around, replacement.exempt.filter(is_exempt))
+            && let Err(reason) = refuse_replacement(directory, replacement, around)
         {
             // A start that only failed would be repeated until the original is silent for a moment.
             return Ok(Plan { steps: vec![Step::RecordRestore(None)], next: Next::AwaitPurpose(reason) });
@@ -353,6 +352,20 @@ impl Surroundings<'_> {
     fn is_local(&self, peer_url: &str) -> bool {
         socket_address(peer_url).is_some_and(|address| (self.has_address)(address.ip()))
     }
+}
+
+/// A master that was a ready member has left the others running. Unless its command still waits, their silence may only mean that
+/// they boot later.
+fn refuse_replacement(
+    directory: &MasterDirectory,
+    replacement: &Replacement,
+    around: Surroundings<'_>,
+) -> Result<(), Reason> {
+    let was_member = replacement.exempt.is_some_and(|cluster| directory.store.present() != Some(&cluster));
+    if was_member && !directory.is_attended {
+        return refuse_quorum(around, None).and(Err(Reason::NoPurpose));
+    }
+    refuse_quorum(around, replacement.exempt)
 }
 
 /// A cluster with an unknown id counts too: it may be the original after a reset.

@@ -30,8 +30,13 @@ fn protects(directive: &Directive) -> bool {
     match directive.name.as_str() {
         "acl" => true,
         "forward" => directive.words().any(is_encrypted),
-        _ => false,
+        // A misspelt `forward`. A server block may name zones with that scheme too, but no address.
+        _ => directive.arguments.iter().filter_map(|word| word.strip_prefix("tls://")).any(is_address),
     }
+}
+
+fn is_address(target: &str) -> bool {
+    target.starts_with(|first: char| first.is_ascii_digit() || first == '[') || target.contains("::")
 }
 
 /// Returns whether the files or the snippet that an `import` names protect names.

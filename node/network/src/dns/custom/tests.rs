@@ -343,9 +343,15 @@ proptest! {
 }
 
 #[test]
-fn forward_over_tls_that_lacks_a_slash_fails_closed() {
-    let files = Files::from([("a.override".to_owned(), "forward . tls:/192.0.2.1".to_owned())]);
-    assert!(Custom::read(&files, &[]).1.iter().any(Problem::fails_names));
+fn forward_over_tls_with_a_typing_error_fails_closed() {
+    for (key, text, fails) in [
+        ("a.override", "forward . tls:/192.0.2.1", true),
+        ("a.override", "froward . tls://192.0.2.1", true),
+        ("a.server", "a.example tls://a.example {\n forward . 192.0.2.1\n}", false),
+    ] {
+        let files = Files::from([(key.to_owned(), text.to_owned())]);
+        assert_eq!(Custom::read(&files, &[]).1.iter().any(Problem::fails_names), fails, "{text}");
+    }
 }
 
 #[test]

@@ -234,10 +234,13 @@ fn replacement_serves_only_if_the_original_has_no_quorum_or_this_master_was_read
         abandoned.remove(REJOIN);
         assert!(!abandoned.serves(SILENT), "a rejoin that fails leads to the replacement: {before:?}");
         assert!(after.ends.contains(&ORIGINAL) || is_one_of_several, "{before:?}");
-        assert!(!after.directory.copy.exists() && after.serves(SILENT) && after.serves(AT_MASTER), "{before:?}");
         let mut attended = after.clone();
         attended.directory.is_attended = true;
-        assert!(attended.serves(place), "{before:?} {place:?}");
+        assert!(!after.directory.copy.exists(), "{before:?}");
+        assert!([place, SILENT, AT_MASTER].into_iter().all(|place| attended.serves(place)), "{before:?} {place:?}");
+        let has_left_a_quorum = facts.was_ready && place.quorum.is_some();
+        assert!(!has_left_a_quorum || !after.serves(SILENT), "it boots first after a power cut: {before:?}");
+        assert!(facts.was_ready || (after.serves(SILENT) && after.serves(AT_MASTER)), "{before:?}");
         for first in PLACES {
             assert!(!attended.serves(first) || may_end(first), "{before:?} {first:?}");
             // The command has died, and the master starts some time later.
