@@ -192,6 +192,8 @@ fn replacement_that_meets_the_original_at_its_first_start_waits_also_once_that_i
     on(&spare, &["cluster", "restore", "--test-copy"])?;
     eventually("it is a copy", WAIT_TIMEOUT, || contains(&problems(&spare)?, "this cluster is a copy"))?;
     production.reconnect(case, &spare)?;
+    // The check fails before the API starts.
+    eventually("it serves", WAIT_TIMEOUT, || on(&spare, &["status", "--check=api"]))?;
     contains(&format!("{:?}", on(&spare, &["cluster", "promote"])), "still responds")?;
     production.accepts_a_write("after-the-drill")
 }

@@ -117,7 +117,8 @@ fn copy_that_the_last_release_has_made_unasked_keeps_its_port_and_says_what_it_i
     fs::copy(rescue.kubeconfig(), &kubeconfig)?;
     rescue.upgrade(binary()?)?;
     eventually("it says that it is a copy", WAIT_TIMEOUT, || contains(&problems(&rescue)?, "this cluster is a copy"))?;
-    xebec(&kubeconfig, &["status", "--check=api"])?;
+    // The check fails before the API starts.
+    eventually("it serves at its former port", WAIT_TIMEOUT, || xebec(&kubeconfig, &["status", "--check=api"]))?;
 
     // The last release starts on a restore that this one has made.
     rescue.kill()?;
