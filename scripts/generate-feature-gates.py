@@ -33,7 +33,7 @@ def from_tree(tree: Path, minor: int) -> dict[str, str]:
     """The gates that the Go files declare, each with its last state up to that version."""
     gates: dict[str, str] = {}
     for file in sorted(tree.rglob("kube_features.go")):
-        if "openshift" in file.relative_to(tree).parts:
+        if {"openshift", "test"} & set(file.relative_to(tree).parts):
             continue
         for name, body in GATE.findall(file.read_text()):
             for since, fields in STAGE.findall(body):

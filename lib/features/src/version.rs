@@ -23,14 +23,15 @@ pub struct UnsupportedVersion(pub String);
 /// One entry for each supported Kubernetes version. It holds the major and minor number of the first Xebec version that supports it, and
 /// the month in which upstream's support for it ends.
 const RELEASES: [((u64, u64), &str); KubernetesVersion::SUPPORTED.len()] =
-    [((0, 1), "June 2027"), ((0, 5), "October 2027")];
+    [((0, 1), "June 2027"), ((0, 5), "October 2027"), ((0, 8), "February 2028")];
 
 impl KubernetesVersion {
     pub const V1_36: Self = Self(36);
     pub const V1_37: Self = Self(37);
+    pub const V1_38: Self = Self(38);
 
     /// All supported versions, in ascending order and without a gap.
-    pub const SUPPORTED: [Self; 2] = [Self::V1_36, Self::V1_37];
+    pub const SUPPORTED: [Self; 3] = [Self::V1_36, Self::V1_37, Self::V1_38];
     pub const OLDEST: Self = Self::SUPPORTED[0];
     pub const NEWEST: Self = Self::SUPPORTED[Self::SUPPORTED.len() - 1];
     /// The Kubernetes version that is assumed for a cluster that has not stored its version. It is the only version that Xebec 0.4 and
