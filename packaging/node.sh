@@ -6,8 +6,7 @@ mkdir -p "$node" "$debs"
 
 signed='deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org'
 printf '%s\n' "$signed/debian trixie main" "$signed/debian-security trixie-security main" >"$work/debian-13.list"
-# Earlier revisions let an image run as root despite runAsNonRoot (CVE-2026-46680), and set labels of containerd (CVE-2026-53488).
-needed='containerd (>= 1.7.24~ds1-6+deb13u2), runc, containernetworking-plugins, nftables, wireguard-tools, mount, util-linux, e2fsprogs'
+needed='runc, containernetworking-plugins, nftables, wireguard-tools, mount, util-linux, e2fsprogs'
 download "$debs" "$needed, busybox-static, tini, ca-certificates" -o "Dir::Etc::SourceList=$work/debian-13.list" -o Dir::Etc::SourceParts=-
 for file in "$debs"/*.deb; do dpkg-deb --extract "$file" "${file%.deb}"; done
 
@@ -26,7 +25,7 @@ else
 fi
 
 cp -al "$root"/usr/{bin,share} "$node"
-python3 packaging/programs.py "$debs" "$work/conda" "$node" "$OUT/xebec-node-$version-$ARCH.cdx.json" "${programs[@]}"
+python3 packaging/programs.py "$debs" "$work/conda" "$containerd" "$node" "$OUT/xebec-node-$version-$ARCH.cdx.json" "${programs[@]}"
 # Neither Debian nor conda-forge has crictl. Its makers link it statically.
 [ -z "${CRICTL-}" ] || install "$CRICTL" "$node/libexec/fallback/crictl"
 ARCH=$ARCH RUNNER=${runner[*]} BUSYBOX=$node/libexec/fallback/busybox scripts/build-example-image.sh "$node/share/xebec/images/xebec-example.tar"

@@ -6,6 +6,7 @@
 #   PGO=FILE        profile-guided by such a profile
 #   BINARY=FILE     packs that binary, and compiles nothing
 #   KUBECTL=FILE    goes into deb, rpm and bundle [default: the one on the PATH, or conda-forge's]; so do HELM and CRICTL
+#   CONTAINERD=DIR  has containerd, its shim and ctr for the node archive and the image [default: downloads the pinned release]
 #   GATEWAY_API=…   a file with the CRDs of the Gateway API, or "no" [default: downloads the pinned release]
 #   FORMATS=…       some of "deb rpm bundle node image"; the bundle needs the deb, and the image needs the node archive
 #   CONDA=no        takes nothing from conda-forge
@@ -68,7 +69,7 @@ OUT=$(realpath "$OUT")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-for step in tools gateway-api training binary tree $FORMATS; do
+for step in tools gateway-api containerd training binary tree $FORMATS; do
     echo "==> Packages for $ARCH: $step"
     . "packaging/$step.sh"
 done

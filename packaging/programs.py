@@ -1,7 +1,7 @@
-"""programs.py DEBS CONDA TREE SBOM PATH...: copies programs with their libraries and licences into TREE, which will be /opt/xebec.
+"""programs.py DEBS CONDA CONTAINERD TREE SBOM PATH...: copies programs with their libraries and licences into TREE, which will be /opt/xebec.
 
-DEBS holds each NAME.deb beside a folder NAME with its files; CONDA is an environment, or does not exist. Each PATH is a program's
-place below TREE. Nothing is run, so the programs may be for another processor.
+DEBS holds each NAME.deb beside a folder NAME with its files; CONDA is an environment, or does not exist. CONTAINERD is the
+folder of containerd.sh. Each PATH is a program's place below TREE. Nothing is run, so the programs may be for another processor.
 """
 
 import json
@@ -51,6 +51,13 @@ def conda_package(record: Path) -> Package:
     name, version, root = fields["name"], fields["version"], Path(fields["extracted_package_dir"])
     sources = f"the recipe in info/recipe of conda-forge's {fields['subdir']}/{fields['fn']}"
     return Package(name, version, f"pkg:conda/{name}@{version}?channel=conda-forge", root, root / "info/licenses", sources)
+
+
+def containerd_package(root: Path) -> Package:
+    version = (root / "version").read_text().strip()
+    sources = f"https://github.com/containerd/containerd/tree/v{version}, with its NOTICE, and its libraries' licences in vendor/"
+    purl = f"pkg:golang/github.com/containerd/containerd/v2@v{version}"
+    return Package("containerd", version, purl, root, Path("/usr/share/common-licenses/Apache-2.0"), sources)
 
 
 class Tree:
@@ -110,10 +117,10 @@ class Tree:
 
 
 def main() -> None:
-    debs, conda, root, sbom = map(Path, sys.argv[1:5])
+    debs, conda, containerd, root, sbom = map(Path, sys.argv[1:6])
     packages = [*map(debian_package, sorted(debs.glob("*.deb"))), *map(conda_package, sorted(conda.glob("conda-meta/*.json")))]
-    tree = Tree(root, packages)
-    for path in sys.argv[5:]:
+    tree = Tree(root, [*packages, containerd_package(containerd)])
+    for path in sys.argv[6:]:
         tree.add(path)
     tree.describe(sbom)
 

@@ -1,5 +1,5 @@
 # A step of package.sh: installs what the others need. `runner` is what runs a program of $ARCH here.
-tools=(dpkg-dev rpm python3 binutils patchelf debian-archive-keyring)
+tools=(dpkg-dev rpm python3 binutils patchelf curl ca-certificates debian-archive-keyring)
 runner=()
 if [ "$ARCH" != "$(uname -m)" ]; then
     tools+=("g++-${ARCH/_/-}-linux-gnu" qemu-user)

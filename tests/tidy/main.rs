@@ -4,6 +4,7 @@
 mod blocking;
 mod clones;
 mod code;
+mod containerd;
 mod dependencies;
 mod docs;
 mod gate;
