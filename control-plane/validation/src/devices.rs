@@ -19,6 +19,7 @@ mod class;
 mod configuration;
 mod device;
 mod names;
+mod node_operations;
 mod requests;
 mod selectors;
 mod slice;

@@ -1,6 +1,7 @@
 //! Validation of a device's attributes, each of which has one value or one list of values.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::checks::Errors;
@@ -9,15 +10,17 @@ use crate::checks::Errors;
 pub(super) const LISTS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 const SCALAR_FIELDS: [&str; 4] = ["bool", "int", "string", "version"];
 const VALUE_BYTES: usize = 64;
+/// The maximum length of a number in a version, from Kubernetes 1.38 on. Every such number fits into an integer of CEL.
+const DIGITS_LIMIT: usize = 18;
 
-pub(super) fn attribute(attribute: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn attribute(attribute: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let has = |field: &&&str| attribute.field(&[field]).is_some();
     let text = |field: &str| attribute.field(&[field]).and_then(Value::as_str);
     if let Some(text) = text("string") {
         short(text, &path.child("string"), errors);
     }
     if let Some(text) = text("version") {
-        version(text, &path.child("version"), errors);
+        version(text, features, &path.child("version"), errors);
     }
     for field in LISTS.iter().filter(has) {
         let path = path.child(field);
@@ -28,7 +31,7 @@ pub(super) fn attribute(attribute: &Value, path: &FieldPath<'_>, errors: &mut Er
         }
         for (i, text) in values.iter().filter_map(Value::as_str).enumerate() {
             match *field {
-                "versions" => version(text, &path.index(i), errors),
+                "versions" => version(text, features, &path.index(i), errors),
                 _ => short(text, &path.index(i), errors),
             }
         }
@@ -50,19 +53,22 @@ fn short(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-fn version(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
-    if !is_semantic_version(text) {
-        let detail = "must be a string compatible with semver.org spec 2.0.0";
+fn version(text: &str, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+    let digits = features.since(KubernetesVersion::V1_38).then_some(DIGITS_LIMIT);
+    if !is_semantic_version(text, digits.unwrap_or(usize::MAX)) {
+        let limit = digits.map(|digits| format!(", with at most {digits} digits in numbers"));
+        let detail = format!("must be a string compatible with semver.org spec 2.0.0{}", limit.unwrap_or_default());
         errors.push(FieldError::invalid(path, text, detail));
     }
     short(text, path, errors);
 }
 
-/// Returns whether the text is a semantic version, such as `1.2.3-alpha.1+build.5`.
-fn is_semantic_version(text: &str) -> bool {
+/// Returns whether the text is a semantic version, such as `1.2.3-alpha.1+build.5`, whose numbers have at most `digits` digits.
+fn is_semantic_version(text: &str, digits: usize) -> bool {
     let is_word = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let is_digits = |part: &str| part.bytes().all(|b| b.is_ascii_digit());
-    let is_number = |part: &str| !part.is_empty() && is_digits(part) && (part == "0" || !part.starts_with('0'));
+    let is_number =
+        |part: &str| (1..=digits).contains(&part.len()) && is_digits(part) && (part == "0" || !part.starts_with('0'));
     let (rest, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
     let (core, early) = rest.split_once('-').map_or((rest, None), |(a, b)| (a, Some(b)));
     let is_early = |part: &str| is_word(part) && (!is_digits(part) || is_number(part));
@@ -90,8 +96,11 @@ mod tests {
             ("1.2.3-", false),
             ("1.2.3+", false),
             ("v1.2.3", false),
+            ("1.2.999999999999999999+1000000000000000000", true),
+            ("1.2.1000000000000000000", false),
+            ("1.2.3-1000000000000000000", false),
         ] {
-            assert_eq!(is_semantic_version(text), is_right, "{text}");
+            assert_eq!(is_semantic_version(text, DIGITS_LIMIT), is_right, "{text}");
         }
     }
 
@@ -106,7 +115,7 @@ mod tests {
             (json!({"versions": ["1.0.0", "1"]}), 1),
         ] {
             let mut errors = Errors::new();
-            attribute(&value, &FieldPath::root("x"), &mut errors);
+            attribute(&value, Features::NEWEST, &FieldPath::root("x"), &mut errors);
             assert_eq!(errors.len(), count, "{value}");
         }
     }

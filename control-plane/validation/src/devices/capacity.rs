@@ -3,12 +3,40 @@
 use std::collections::HashSet;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity};
-use features::{Features, KubernetesVersion};
+use component_helpers::QuantityFormat;
+use features::{Features, Gate, KubernetesVersion};
 use serde_json::Value;
 
 use crate::checks::Errors;
 
+const NEGATIVE: &str = "must be greater than or equal to 0";
 const OPTIONS_LIMIT: usize = 10;
+/// The maximum number of capacities that one request can ask for.
+const AMOUNTS_LIMIT: usize = 32;
+
+/// Validates the amounts that a request asks of a device's capacities, or that an allocation consumes. `field` is the map that has them.
+pub(super) fn amounts(holder: &Value, field: &str, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+    let Some(amounts) = holder.map(&[field]).filter(|_| features.since(KubernetesVersion::V1_38)) else {
+        return;
+    };
+    let path = path.child(field);
+    for name in amounts.keys() {
+        super::names::attribute(name, features, &path, errors);
+    }
+    if amounts.len() > AMOUNTS_LIMIT {
+        errors.push(FieldError::too_many(&path, amounts.len(), AMOUNTS_LIMIT));
+        return;
+    }
+    for (name, amount) in amounts {
+        not_negative(amount, &path.key(name), errors);
+    }
+}
+
+pub(super) fn not_negative(amount: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    if let Some(amount) = parse(amount).filter(|amount| amount.sign() < 0) {
+        reject(path, amount, NEGATIVE, errors);
+    }
+}
 
 pub(super) fn capacity(
     capacity: &Value,
@@ -45,7 +73,7 @@ pub(super) fn capacity(
         }
         (false, None) => {
             if let Some(default) = default("validValues") {
-                options(values, default, most, &path.child("validValues"), errors);
+                options(values, default, most, features, &path.child("validValues"), errors);
             }
         }
         (true, Some(range)) => {
@@ -57,16 +85,30 @@ pub(super) fn capacity(
 }
 
 fn amount(holder: &Value, field: &str) -> Option<Quantity> {
-    Quantity::parse(holder.field(&[field])?.as_str()?).ok()
+    parse(holder.field(&[field])?)
 }
 
-fn reject(path: &FieldPath<'_>, amount: Quantity, detail: String, errors: &mut Errors) {
+fn parse(amount: &Value) -> Option<Quantity> {
+    Quantity::parse(amount.as_str()?).ok()
+}
+
+fn integer(value: i64) -> Quantity {
+    Quantity::from_integer(value, QuantityFormat::DecimalSi)
+}
+
+fn reject(path: &FieldPath<'_>, amount: Quantity, detail: impl Into<String>, errors: &mut Errors) {
     errors.push(FieldError::invalid(path, amount.to_string(), detail));
 }
 
 /// Validates the allowed values of a capacity's request policy, which must be in ascending order.
-fn options(values: &[Value], default: Quantity, most: Quantity, path: &FieldPath<'_>, errors: &mut Errors) {
-    let parse = |value: &Value| Quantity::parse(value.as_str()?).ok();
+fn options(
+    values: &[Value],
+    default: Quantity,
+    most: Quantity,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     let values: Vec<Quantity> = values.iter().filter_map(parse).collect();
     for (i, pair) in values.windows(2).enumerate() {
         if pair[0] > pair[1] {
@@ -84,8 +126,14 @@ fn options(values: &[Value], default: Quantity, most: Quantity, path: &FieldPath
                 let detail = format!("option is larger than capacity value: {most}");
                 reject(&path, *value, detail, errors);
             }
-            if !seen.insert(value.value()) {
-                errors.push(FieldError::duplicate(&path, value.value().to_string()));
+            let key = if features.enabled(Gate::DRAFractionalCapacityRange) {
+                // A sum has the format of its first operand, so equal amounts get the same decimal text.
+                (integer(1) + *value - integer(1)).to_string()
+            } else {
+                value.value().to_string()
+            };
+            if !seen.insert(key.clone()) {
+                errors.push(FieldError::duplicate(&path, key));
             }
         }
     }
@@ -95,21 +143,12 @@ fn options(values: &[Value], default: Quantity, most: Quantity, path: &FieldPath
     }
 }
 
-/// Checks that the `min`, `max` and `step` of a capacity's valid range are not negative and fit in 64 bits, and that `step` is not zero.
-/// Returns whether all of that holds.
-fn has_countable_bounds(range: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
-    let before = errors.len();
-    let most = Quantity::parse(&i64::MAX.to_string()).expect("an integer is a quantity");
-    for field in ["min", "max", "step"] {
-        let (amount, detail) = match amount(range, field) {
-            Some(step) if field == "step" && step.sign() <= 0 => (step, "must be greater than zero".to_owned()),
-            Some(bound) if bound.sign() < 0 => (bound, "must not be negative".to_owned()),
-            Some(bound) if bound > most => (bound, format!("must not be greater than {most}")),
-            _ => continue,
-        };
-        reject(&path.child(field), amount, detail, errors);
-    }
-    errors.len() == before
+/// The amounts of a request policy that has a range.
+struct Range {
+    default: Quantity,
+    min: Quantity,
+    max: Option<Quantity>,
+    step: Option<Quantity>,
 }
 
 fn range(
@@ -120,40 +159,100 @@ fn range(
     path: &FieldPath<'_>,
     errors: &mut Errors,
 ) {
-    let (min_path, max_path) = (path.child("min"), path.child("max"));
     let Some(min) = amount(range, "min") else {
         let detail = "required when validRange is defined";
-        errors.push(FieldError::required(&min_path, detail));
+        errors.push(FieldError::required(&path.child("min"), detail));
         return;
     };
-    if features.since(KubernetesVersion::V1_37) && !has_countable_bounds(range, path, errors) {
-        return;
+    let range = Range { default, min, max: amount(range, "max"), step: amount(range, "step") };
+    range.check_order(capacity, features, path, errors);
+    let is_fractional =
+        |amount: Quantity| amount.value().saturating_abs() < i64::MAX && amount != integer(amount.value());
+    let in_millis =
+        features.enabled(Gate::DRAFractionalCapacityRange) && range.amounts().any(|(_, a)| is_fractional(a));
+    let too_fine = |amount: Quantity| {
+        let is_exact = amount == Quantity::from_milli(amount.milli_value(), amount.format());
+        (!is_exact).then_some("value cannot be represented as a milli value")
+    };
+    if !in_millis || range.check_each(too_fine, path, errors) {
+        range.check_step(capacity, in_millis, features, path, errors);
     }
-    let max = amount(range, "max");
-    let mut check = |is_wrong: bool, path: &FieldPath<'_>, amount: Quantity, detail: String| {
-        if is_wrong {
-            reject(path, amount, detail, errors);
+}
+
+impl Range {
+    fn amounts(&self) -> impl Iterator<Item = (&'static str, Quantity)> {
+        let all = [("default", Some(self.default)), ("min", Some(self.min)), ("max", self.max), ("step", self.step)];
+        all.into_iter().filter_map(|(field, amount)| Some((field, amount?)))
+    }
+
+    /// Rejects each amount in which `fault` finds one. Returns whether it found none.
+    fn check_each(
+        &self,
+        fault: impl Fn(Quantity) -> Option<&'static str>,
+        path: &FieldPath<'_>,
+        errors: &mut Errors,
+    ) -> bool {
+        let before = errors.len();
+        for (field, amount) in self.amounts() {
+            if let Some(detail) = fault(amount) {
+                reject(&path.child(field), amount, detail, errors);
+            }
         }
-    };
-    let above = |what: &str| format!("{what} is larger than capacity value: {capacity}");
-    check(min > capacity, &min_path, min, above("min"));
-    check(default < min, &min_path, default, format!("default is less than min: {min}"));
-    if let Some(max) = max {
-        check(min > max, &max_path, min, format!("min is larger than max: {max}"));
-        check(max > capacity, &max_path, max, above("max"));
-        check(default > max, &max_path, default, format!("default is more than max: {max}"));
+        errors.len() == before
     }
-    let Some(step) = amount(range, "step") else {
-        return;
-    };
-    let step_path = path.child("step");
-    let next = min + step;
-    check(next > capacity, &step_path, step, above(&format!("one step {next}")));
-    for amount in [Some(default), max].into_iter().flatten() {
-        let distance = amount.value().saturating_sub(min.value());
-        let is_wrong = distance.checked_rem(step.value()) != Some(0);
-        let detail = format!("value is not a multiple of a given step ({step}) from ({min})");
-        check(is_wrong, &step_path, amount, detail);
+
+    fn check_order(&self, capacity: Quantity, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+        let Self { default, min, max, .. } = *self;
+        let mut check = |is_wrong: bool, field: &str, amount: Quantity, detail: String| {
+            if is_wrong {
+                reject(&path.child(field), amount, detail, errors);
+            }
+        };
+        let blamed = |bound| if features.since(KubernetesVersion::V1_37) { "default" } else { bound };
+        check(min > capacity, "min", min, format!("min is larger than capacity value: {capacity}"));
+        check(default < min, blamed("min"), default, format!("default is less than min: {min}"));
+        if let Some(max) = max {
+            check(min > max, "max", min, format!("min is larger than max: {max}"));
+            check(max > capacity, "max", max, format!("max is larger than capacity value: {capacity}"));
+            check(default > max, blamed("max"), default, format!("default is more than max: {max}"));
+        }
+    }
+
+    /// Checks that whole steps lead from the minimum to the default and to the maximum. They are counted in thousandths if `in_millis` is
+    /// set, and else in whole units.
+    fn check_step(
+        &self,
+        capacity: Quantity,
+        in_millis: bool,
+        features: Features,
+        path: &FieldPath<'_>,
+        errors: &mut Errors,
+    ) {
+        let Self { default, min, max, step: Some(step) } = *self else {
+            return;
+        };
+        let (step_path, is_strict) = (path.child("step"), features.since(KubernetesVersion::V1_37));
+        if is_strict && step.sign() <= 0 {
+            return reject(&step_path, step, "must be greater than zero", errors);
+        }
+        let next = min + step;
+        if next > capacity {
+            reject(&step_path, step, format!("one step {next} is larger than capacity value: {capacity}"), errors);
+        }
+        let uncountable = |amount: Quantity| match amount.sign() {
+            ..0 => Some(NEGATIVE),
+            _ => (amount > integer(i64::MAX)).then_some("must not be larger than 9223372036854775807"),
+        };
+        if is_strict && !in_millis && !self.check_each(uncountable, path, errors) {
+            return;
+        }
+        let units = if in_millis { Quantity::milli_value } else { Quantity::value };
+        for amount in [Some(default), max].into_iter().flatten() {
+            if units(amount).saturating_sub(units(min)).checked_rem(units(step)) != Some(0) {
+                let detail = format!("value is not a multiple of a given step ({step}) from ({min})");
+                reject(&step_path, amount, detail, errors);
+            }
+        }
     }
 }
 
@@ -189,6 +288,54 @@ mod tests {
             capacity(&value, true, Features::of(KubernetesVersion::V1_36), &FieldPath::root("x"), &mut errors);
             let found: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(found, fields, "{value}");
+        }
+    }
+
+    #[test]
+    fn fractions_in_a_request_policy_count_from_kubernetes_1_38_on() {
+        let range =
+            |default: &str, step: &str| json!({"default": default, "validRange": {"min": "100m", "step": step}});
+        let no_multiple =
+            r#"validRange.step: Invalid value: "250m": value is not a multiple of a given step (100m) from (100m)"#;
+        let too_fine = r#"validRange.step: Invalid value: "100u": value cannot be represented as a milli value"#;
+        let negative = r#"validRange.min: Invalid value: "-1": must be greater than or equal to 0"#;
+        let options = |values: [&str; 2]| json!({"default": values[0], "validValues": values});
+        for (policy, before, since) in [
+            (range("300m", "100m"), "", ""),
+            (range("250m", "100m"), "", no_multiple),
+            (range("100m", "100u"), "", too_fine),
+            (json!({"default": "1", "validRange": {"min": "-1", "step": "1"}}), negative, negative),
+            (options(["100m", "200m"]), r#"validValues[1]: Duplicate value: "1""#, ""),
+            (
+                options(["1024", "1Ki"]),
+                r#"validValues[1]: Duplicate value: "1024""#,
+                r#"validValues[1]: Duplicate value: "1024""#,
+            ),
+        ] {
+            for (version, expected) in [(KubernetesVersion::V1_37, before), (KubernetesVersion::V1_38, since)] {
+                let mut errors = Errors::new();
+                let value = json!({"value": "8Ki", "requestPolicy": policy});
+                capacity(&value, true, Features::of(version), &FieldPath::root("x"), &mut errors);
+                let found: String = errors.iter().map(ToString::to_string).collect();
+                assert_eq!(found.trim_start_matches("x.requestPolicy."), expected, "{version:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn requested_capacities_are_validated_from_kubernetes_1_38_on() {
+        let many: serde_json::Map<_, _> = (0..33).map(|i| (format!("c{i}"), json!("-1"))).collect();
+        for (requests, expected) in [
+            (json!({"a.io/b": "0"}), ""),
+            (json!({"b": "-1"}), r#"x.requests[b]: Invalid value: "-1": must be greater than or equal to 0"#),
+            (json!({"a/b/c": "1"}), r#"x.requests: Invalid value: "a/b/c": must not contain more than one slash"#),
+            (json!(many), "x.requests: Too many: 33: must have at most 32 items"),
+        ] {
+            for (version, expected) in [(KubernetesVersion::V1_37, ""), (KubernetesVersion::V1_38, expected)] {
+                let (holder, mut errors) = (json!({"requests": requests}), Errors::new());
+                amounts(&holder, "requests", Features::of(version), &FieldPath::root("x"), &mut errors);
+                assert_eq!(errors.iter().map(ToString::to_string).collect::<String>(), expected);
+            }
         }
     }
 }

@@ -46,7 +46,7 @@ impl RestStrategy for ResourceClaim {
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        status::claim_status(object, old, errors);
+        status::claim_status(object, old, self.features, errors);
     }
 }
 

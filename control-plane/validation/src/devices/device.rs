@@ -5,7 +5,7 @@ use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::attributes::{LISTS, attribute};
-use super::capacity::capacity;
+use super::capacity::{capacity, not_negative};
 use super::names::{ATTRIBUTE_BYTES, attribute as attribute_name, shortened};
 use super::status::binding_conditions;
 use super::taints::taint;
@@ -31,11 +31,10 @@ pub(super) fn one_term(selector: &Value, path: &FieldPath<'_>, errors: &mut Erro
     }
 }
 
-/// Validates one device of a ResourceSlice. If `own_nodes` is set, the device itself must say from which nodes it can be used.
+/// Validates one device of a ResourceSlice, except for [`node_selection`]. Taints that are the same as those of `old` are accepted.
 pub(super) fn device(
     device: &Value,
     old: Option<&Value>,
-    own_nodes: bool,
     features: Features,
     path: &FieldPath<'_>,
     errors: &mut Errors,
@@ -52,8 +51,26 @@ pub(super) fn device(
         by("counterSet"),
         &path.child("consumesCounters"),
         errors,
-        |set, path, errors| counters(set, "counterSet", path, errors),
+        |set, path, errors| counters(set, "counterSet", features, path, errors),
     );
+    binding_conditions(device, path, errors);
+}
+
+/// Returns whether the device has taints, counters or lists of values, with which fewer devices fit into a ResourceSlice.
+pub(super) fn is_advanced(device: &Value) -> bool {
+    let mut attributes = device.map(&["attributes"]).into_iter().flatten();
+    ["taints", "consumesCounters"].iter().any(|field| !device.list(&[field]).is_empty())
+        || attributes.any(|(_, attribute)| LISTS.iter().any(|list| attribute.field(&[list]).is_some()))
+}
+
+/// Checks that a device says from which nodes it can be used if `own_nodes` is set, and only then.
+pub(super) fn node_selection(
+    device: &Value,
+    own_nodes: bool,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     if own_nodes {
         nodes(device, features, path, errors);
     } else if ["nodeName", "nodeSelector", "allNodes"].iter().any(|field| device.field(&[field]).is_some()) {
@@ -61,7 +78,6 @@ pub(super) fn device(
                       in the ResourceSlice spec";
         errors.push(FieldError::invalid(path, Value::Null, detail));
     }
-    binding_conditions(device, path, errors);
 }
 
 /// Validates a device's attributes and capacities.
@@ -88,7 +104,7 @@ fn properties(device: &Value, features: Features, path: &FieldPath<'_>, errors: 
             attribute_name(name, features, &path, errors);
             let shown = shortened(name, ATTRIBUTE_BYTES);
             match field {
-                "attributes" => attribute(value, &path.key(&shown), errors),
+                "attributes" => attribute(value, features, &path.key(&shown), errors),
                 _ => capacity(value, is_shared, features, &path.key(&shown), errors),
             }
         }
@@ -96,7 +112,7 @@ fn properties(device: &Value, features: Features, path: &FieldPath<'_>, errors: 
 }
 
 /// Validates a counter set in a ResourceSlice, or a device's consumption of one. `name` is the field that holds the set's name.
-pub(super) fn counters(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn counters(set: &Value, name: &str, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     match set.text(&[name]) {
         "" => errors.push(FieldError::required(&path.child(name), "")),
         text => names::label(text, &path.child(name), errors),
@@ -112,6 +128,16 @@ pub(super) fn counters(set: &Value, name: &str, path: &FieldPath<'_>, errors: &m
             for (counter, _) in counters.into_iter().flatten() {
                 names::label(counter, &path, errors);
             }
+        }
+    }
+    for (key, counter) in counters.into_iter().flatten().filter(|_| features.since(KubernetesVersion::V1_38)) {
+        let (path, is_consumed) = (path.key(key), name == "counterSet");
+        match counter.field(&["value"]) {
+            Some(value) => not_negative(value, &path.child("value"), errors),
+            None if is_consumed && counter.field(&["valueFrom"]).is_none() => {
+                errors.push(FieldError::invalid(&path, "", "must specify one of: `value`, `valueFrom`"));
+            }
+            None => {}
         }
     }
 }

@@ -112,6 +112,7 @@ fn expected(request: &Value, features: Features, path: &FieldPath<'_>, errors: &
         other => errors.push(FieldError::not_supported(&path.child("allocationMode"), other, &["All", "ExactCount"])),
     }
     tolerations(request, path, errors);
+    super::capacity::amounts(&request["capacity"], "requests", features, &path.child("capacity"), errors);
 }
 
 fn constraint(

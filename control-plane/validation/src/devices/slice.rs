@@ -1,11 +1,11 @@
 //! Validation of ResourceSlices, in which a driver publishes devices for one node or for several.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, Timestamp, format_time, go_quote};
-use features::Features;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
-use super::device::{counters, device, one_term};
-use super::{by, each_once, flag};
+use super::device::{counters, device, is_advanced, node_selection, one_term};
+use super::{by, each_once, flag, node_operations};
 use crate::RestStrategy;
 use crate::checks::Errors;
 use crate::names;
@@ -13,7 +13,7 @@ use crate::node_selectors::node_selector;
 use crate::values::{each, fill, get_mut};
 
 const DEVICES_LIMIT: usize = 128;
-/// The maximum number of devices in a slice in which any device has taints or counters.
+/// The maximum number of devices in a slice in which any device has taints, counters or lists of values.
 const ADVANCED_DEVICES_LIMIT: usize = 64;
 const COUNTER_SETS_LIMIT: usize = 8;
 
@@ -64,28 +64,38 @@ fn slice(object: &Value, old: Option<&Value>, features: Features, errors: &mut E
         }
     }
     nodes(spec, &path, errors);
-    let devices = spec.list(&["devices"]);
-    let sets = spec.list(&["sharedCounters"]);
-    if !devices.is_empty() && !sets.is_empty() {
+    if !spec.list(&["devices"]).is_empty() && !spec.list(&["sharedCounters"]).is_empty() {
         let detail = "only one of `sharedCounters` or `devices` is allowed";
         errors.push(FieldError::invalid(&path, "", detail));
     }
-    let is_advanced = devices.iter().any(|device| {
-        let lists = ["taints", "consumesCounters"];
-        lists.iter().any(|field| !device.list(&[field]).is_empty())
-    });
-    let most = if is_advanced { ADVANCED_DEVICES_LIMIT } else { DEVICES_LIMIT };
-    let own_nodes = spec.flag(&["perDeviceNodeSelection"]);
-    let before = old.map_or(&[][..], |old| old.list(&["spec", "devices"]));
-    let check = |device: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
-        let old = before.iter().find(|old| old["name"] == device["name"]);
-        self::device(device, old, own_nodes, features, path, errors);
-    };
-    each_once(devices, most, by("name"), &path.child("devices"), errors, check);
-    let path = path.child("sharedCounters");
-    each_once(sets, COUNTER_SETS_LIMIT, by("name"), &path, errors, |set, path, errors| {
-        counters(set, "name", path, errors);
-    });
+    contents(spec, old.map(|old| &old["spec"]), features, &path, errors);
+    node_operations::skipped(spec, &path, errors);
+}
+
+/// Validates the devices and the counter sets of a ResourceSlice. From Kubernetes 1.38 on, a list that is as it was stored is accepted,
+/// and a list that changes is validated in full.
+fn contents(spec: &Value, old: Option<&Value>, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
+    let by_list = features.since(KubernetesVersion::V1_38);
+    let is_due = |field: &str| !by_list || old.is_none_or(|old| old.field(&[field]) != spec.field(&[field]));
+    let (devices, devices_path) = (spec.list(&["devices"]), path.child("devices"));
+    if is_due("devices") {
+        let most = if devices.iter().any(is_advanced) { ADVANCED_DEVICES_LIMIT } else { DEVICES_LIMIT };
+        let before = old.filter(|_| !by_list).map_or(&[][..], |old| old.list(&["devices"]));
+        each_once(devices, most, by("name"), &devices_path, errors, |one, path, errors| {
+            device(one, before.iter().find(|old| old["name"] == one["name"]), features, path, errors);
+        });
+    }
+    if is_due("devices") || is_due("perDeviceNodeSelection") {
+        for (i, device) in devices.iter().enumerate() {
+            node_selection(device, spec.flag(&["perDeviceNodeSelection"]), features, &devices_path.index(i), errors);
+        }
+    }
+    if is_due("sharedCounters") {
+        let (sets, path) = (spec.list(&["sharedCounters"]), path.child("sharedCounters"));
+        each_once(sets, COUNTER_SETS_LIMIT, by("name"), &path, errors, |set, path, errors| {
+            counters(set, "name", features, path, errors);
+        });
+    }
 }
 
 fn immutable_field(spec: &Value, old: &Value, field: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
@@ -207,5 +217,54 @@ mod tests {
         let slice = stored(&RESOURCE_SLICE, slice(json!({"devices": [device]})));
         let device = &slice["spec"]["devices"][0];
         assert!(device["taints"][0]["timeAdded"].is_string());
+    }
+
+    #[test]
+    fn rules_of_kubernetes_1_38_apply_to_resource_slices() {
+        let listed: Vec<_> =
+            (0..65).map(|i| json!({"name": format!("d{i}"), "attributes": {"a": {"ints": [1]}}})).collect();
+        let consuming = |counter| json!({"devices": [{"name": "a", "consumesCounters": [{"counterSet": "s", "counters": {"c": counter}}]}]});
+        for (change, expected) in [
+            (json!({"skipNodeOperations": ["NodePrepareResources", "*"]}), ""),
+            (json!({"skipNodeOperations": ["NodeUnprepareResources"]}), ""),
+            (
+                json!({"skipNodeOperations": ["NodePrepareResources"]}),
+                "spec.skipNodeOperations: Invalid value: [\"NodePrepareResources\"]: NodePrepareResources cannot be \
+                 skipped unless NodeUnprepareResources is also skipped",
+            ),
+            (json!({"skipNodeOperations": ["*", "*"]}), "spec.skipNodeOperations[1]: Duplicate value: \"*\""),
+            (
+                json!({"skipNodeOperations": ["x"]}),
+                "spec.skipNodeOperations[0]: Unsupported value: \"x\": supported values: \"*\", \
+                 \"NodePrepareResources\", \"NodeUnprepareResources\"",
+            ),
+            (json!({"devices": listed}), "spec.devices: Too many: 65: must have at most 64 items"),
+            (
+                consuming(json!({"value": "-1"})),
+                "spec.devices[0].consumesCounters[0].counters[c].value: Invalid value: \"-1\": must be greater than or \
+                 equal to 0",
+            ),
+            (
+                consuming(json!({})),
+                "spec.devices[0].consumesCounters[0].counters[c]: Invalid value: \"\": must specify one of: `value`, \
+                 `valueFrom`",
+            ),
+        ] {
+            let strategy = ResourceSlice { features: Features::of(KubernetesVersion::V1_38) };
+            assert_eq!(created(&strategy, slice(change)).concat(), expected);
+        }
+    }
+
+    #[test]
+    fn devices_that_an_earlier_version_stored_are_accepted_until_their_list_changes() {
+        let device = json!({"name": "a", "attributes": {"v": {"version": "1.2.1000000000000000000"}}});
+        let old = slice(json!({"devices": [device]}));
+        let of = |version| ResourceSlice { features: Features::of(version) };
+        assert_eq!(created(&of(KubernetesVersion::V1_37), old.clone()).concat(), "");
+        let next_generation = slice(json!({"devices": [device], "pool": {"generation": 2}}));
+        assert_eq!(updated(&of(KubernetesVersion::V1_38), next_generation, &old).concat(), "");
+        let longer = slice(json!({"devices": [device, {"name": "b"}]}));
+        let errors = updated(&of(KubernetesVersion::V1_38), longer, &old).concat();
+        assert!(errors.ends_with("spec 2.0.0, with at most 18 digits in numbers"), "{errors}");
     }
 }

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, go_quote};
+use features::Features;
 use serde_json::{Value, json};
 
 use super::configuration::{CONFIGURATIONS_LIMIT, configuration, opaque_data};
 use super::requests::RequestNames;
-use super::{by, each, each_once};
+use super::{by, capacity, each, each_once, node_operations};
 use crate::checks::{Errors, one_of};
 use crate::conditions;
 use crate::immutable::immutable_field;
@@ -52,7 +53,7 @@ pub(super) fn drop_freed_devices(object: &mut Value, old: &Value) {
 }
 
 /// Validates the `status` of a ResourceClaim.
-pub(super) fn claim_status(object: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn claim_status(object: &Value, old: &Value, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("status");
     let users = object.list(&["status", "reservedFor"]);
     let users_path = path.child("reservedFor");
@@ -81,7 +82,7 @@ pub(super) fn claim_status(object: &Value, old: &Value, errors: &mut Errors) {
         Some(allocation) => {
             let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
             let requested = RequestNames::of(spec);
-            self::allocation(allocation, &requested, &path.child("allocation"), errors);
+            self::allocation(allocation, &requested, features, &path.child("allocation"), errors);
         }
         None => {}
     }
@@ -95,7 +96,13 @@ fn user(user: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-fn allocation(allocation: &Value, requested: &RequestNames<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
+fn allocation(
+    allocation: &Value,
+    requested: &RequestNames<'_>,
+    features: Features,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
     let devices = path.child("devices");
     each(
         allocation.list(&["devices", "results"]),
@@ -107,6 +114,8 @@ fn allocation(allocation: &Value, requested: &RequestNames<'_>, path: &FieldPath
             device_names(result, path, errors);
             binding_conditions(result, path, errors);
             share_id(result, path, errors);
+            node_operations::skipped(result, path, errors);
+            capacity::amounts(result, "consumedCapacity", features, path, errors);
         },
     );
     each(
@@ -294,7 +303,7 @@ mod tests {
         let user = json!({"resource": "pods", "name": "a", "uid": "u"});
         let mut errors = Errors::new();
         let claim = json!({"status": {"reservedFor": [user, user]}});
-        claim_status(&claim, &json!({}), &mut errors);
+        claim_status(&claim, &json!({}), Features::NEWEST, &mut errors);
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,

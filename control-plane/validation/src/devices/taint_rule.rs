@@ -3,6 +3,7 @@
 //! Upstream: `pkg/registry/resource/devicetaintrule`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, format_time};
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::taints::taint;
@@ -13,7 +14,9 @@ use crate::{RestStrategy, conditions, names};
 const CONDITIONS_LIMIT: usize = 8;
 const TIME_ADDED: [&str; 3] = ["spec", "taint", "timeAdded"];
 
-pub(crate) struct DeviceTaintRule;
+pub(crate) struct DeviceTaintRule {
+    pub features: Features,
+}
 
 impl RestStrategy for DeviceTaintRule {
     fn default(&self, object: &mut Value) {
@@ -43,6 +46,15 @@ impl RestStrategy for DeviceTaintRule {
             names::label(device, &path.child("device"), errors);
         }
         taint(&object["spec"]["taint"], &FieldPath::root("spec.taint"), errors);
+        let Some(all) = super::flag(&object["spec"]["deviceSelector"], "all") else {
+            return;
+        };
+        for field in ["driver", "pool", "device"].into_iter().filter(|field| selected(field).is_some()) {
+            errors.push(FieldError::forbidden(&path.child(field), "may not be set when all is set"));
+        }
+        if !all {
+            errors.push(FieldError::invalid(&path.child("all"), false, "must not be equal to false"));
+        }
     }
 
     fn validate_status_update(&self, object: &Value, _: &Value, errors: &mut Errors) {
@@ -55,10 +67,14 @@ impl RestStrategy for DeviceTaintRule {
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         let selects_all = |rule: &Value| rule.map(&["spec", "deviceSelector"]).is_some_and(|terms| terms.is_empty());
-        if !selects_all(object) || old.is_some_and(selects_all) {
-            return Vec::new();
-        }
-        vec!["spec.deviceSelector: an empty selector matches every device of every driver in the cluster".to_owned()]
+        let warning = match selects_all(object) {
+            true if self.features.since(KubernetesVersion::V1_38) => {
+                "from every driver in the cluster; set `all: true` to make this explicit and silence this warning"
+            }
+            true if !old.is_some_and(selects_all) => "of every driver in the cluster",
+            _ => return Vec::new(),
+        };
+        vec![format!("spec.deviceSelector: an empty selector matches every device {warning}")]
     }
 }
 
@@ -69,6 +85,7 @@ mod tests {
     use super::*;
     use crate::check::created;
 
+    const RULE: DeviceTaintRule = DeviceTaintRule { features: Features::of(KubernetesVersion::V1_38) };
     const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 
     fn rule(selector: Value, effect: &str) -> Value {
@@ -81,20 +98,26 @@ mod tests {
             (json!({"driver": "a.io", "pool": "a/b", "device": "c"}), "NoExecute", ""),
             (json!({"driver": ""}), "None", "spec.deviceSelector.driver"),
             (json!({"device": "a.b"}), "None", "spec.deviceSelector.device"),
+            (json!({"all": true}), "None", ""),
+            (json!({"all": false}), "None", "spec.deviceSelector.all"),
+            (json!({"all": true, "pool": "a"}), "None", "spec.deviceSelector.pool"),
             (json!(null), "PreferNoSchedule", "spec.taint.effect"),
         ] {
-            let errors = created(&DeviceTaintRule, rule(selector, effect)).concat();
+            let errors = created(&RULE, rule(selector, effect)).concat();
             assert_eq!(errors.split(':').next(), Some(expected), "{errors}");
         }
         let of_all = rule(json!({}), "NoExecute");
-        assert_eq!(DeviceTaintRule.warnings(&of_all, None).len(), 1);
+        assert!(RULE.warnings(&of_all, Some(&of_all)).concat().ends_with("silence this warning"));
+        assert!(RULE.warnings(&rule(json!({"all": true}), "NoExecute"), None).is_empty());
+        let earlier = DeviceTaintRule { features: Features::of(KubernetesVersion::V1_37) };
+        assert!(earlier.warnings(&of_all, None).concat().ends_with("in the cluster"));
     }
 
     #[test]
     fn changing_the_effect_of_a_device_taint_rule_resets_time_added() {
         for (effect, is_kept) in [("NoSchedule", true), ("NoExecute", false)] {
             let mut new = rule(json!(null), effect);
-            DeviceTaintRule.prepare_update(&mut new, &rule(json!(null), "NoSchedule"));
+            RULE.prepare_update(&mut new, &rule(json!(null), "NoSchedule"));
             assert_eq!(new.text(&TIME_ADDED) == LONG_AGO, is_kept);
         }
     }
