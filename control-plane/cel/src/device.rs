@@ -41,13 +41,27 @@ impl Environment<'_> {
 }
 
 /// An attribute or a capacity of a device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeviceValue<'v> {
     Bool(bool),
     Int(i64),
     String(&'v str),
     Version(&'v str),
     Quantity(Quantity),
+    List(Vec<DeviceValue<'v>>),
+}
+
+impl<'v> DeviceValue<'v> {
+    fn to_value(&self) -> Result<Value<'v>, String> {
+        Ok(match self {
+            Self::Bool(value) => Value::Bool(*value),
+            Self::Int(value) => Value::Int(*value),
+            Self::String(text) => Value::text(*text),
+            Self::Version(text) => Value::Library(Library::Semver(Arc::new(Semver::parse(text)?))),
+            Self::Quantity(amount) => Value::Library(Library::Quantity(Arc::new(*amount))),
+            Self::List(values) => Value::List(values.iter().map(Self::to_value).collect::<Result<Vec<_>, _>>()?.into()),
+        })
+    }
 }
 
 /// Builds the value of the variable `device`. Names without a domain belong to the driver's domain.
@@ -76,16 +90,7 @@ pub fn device_value<'v>(
 fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Value<'v>, Error> {
     let mut domains = BTreeMap::<&str, OwnedMap<'v>>::new();
     for (name, value) in values {
-        let value = match *value {
-            DeviceValue::Bool(value) => Value::Bool(value),
-            DeviceValue::Int(value) => Value::Int(value),
-            DeviceValue::String(text) => Value::text(text),
-            DeviceValue::Version(text) => {
-                let version = Semver::parse(text).map_err(|why| format!("attribute {name}: {why}"))?;
-                Value::Library(Library::Semver(Arc::new(version)))
-            }
-            DeviceValue::Quantity(amount) => Value::Library(Library::Quantity(Arc::new(amount))),
-        };
+        let value = value.to_value().map_err(|why| format!("attribute {name}: {why}"))?;
         let (domain, id) = name.split_once('/').unwrap_or((driver, name));
         let entries = domains.entry(domain).or_default();
         entries.insert(Key::String(id.into()), value);
@@ -165,6 +170,8 @@ mod tests {
         let attributes = [
             ("gpu/model", DeviceValue::String("x")),
             ("gpu/cores", DeviceValue::Int(4)),
+            ("roots", DeviceValue::List(vec![DeviceValue::Int(1), DeviceValue::Int(2)])),
+            ("apis", DeviceValue::List(vec![DeviceValue::Version("1.0.0")])),
             ("firmware", DeviceValue::Version("1.10.0")),
         ];
         let memory = DeviceValue::Quantity(Quantity::parse("2Gi").expect("a quantity"));
@@ -175,6 +182,10 @@ mod tests {
             ("cel.bind(a, 1, cel.bind(b, a + 1, a + b)) == 3", true),
             ("device.attributes['d'].firmware.isGreaterThan(semver('1.9.0'))", true),
             ("device.capacity.d.memory.compareTo(quantity('1Gi')) > 0", true),
+            ("2 in device.attributes['d'].roots && device.attributes['d'].roots.all(root, root < 3)", true),
+            ("device.attributes['d'].roots.includes(3)", false),
+            ("device.attributes['d'].apis.includes(semver('1.0.0'))", true),
+            ("device.attributes['gpu'].cores.includes(4)", true),
             ("has(device.attributes['other'].model)", false),
             ("device.attributes['other'].?model.orValue('') == ''", true),
             ("'other' in device.attributes", false),

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodResourceClaimStatus};
 use tokio::time::Instant;
 
 use crate::cluster_events::ClusterEvents;
-use crate::pod_info::{PodInfo, start_time};
+use crate::pod_info::{DeferredResize, PodInfo, start_time};
 use crate::resources::pod_requests;
 use crate::scheduler::Shared;
 use crate::state::State;
@@ -38,6 +38,10 @@ fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
     let features = |n: &Node| n.status.as_ref().and_then(|s| s.declared_features.clone());
     if features(old) != features(new) {
         events = events.or(ClusterEvents::NODE_FEATURES);
+    }
+    let policy = |n: &Node| n.spec.as_ref().and_then(|s| s.pod_preemption_policy.clone());
+    if policy(old) != policy(new) {
+        events = events.or(ClusterEvents::NODE_PREEMPTION_POLICY);
     }
     events
 }
@@ -137,6 +141,8 @@ impl Shared {
             was_there
                 && old.spec == new.spec
                 && before == Some(pod_requests(new))
+                && DeferredResize::is_evaluated(old) == DeferredResize::is_evaluated(new)
+                && (DeferredResize::is_evaluated(new).is_none() || DeferredResize::of(old) == DeferredResize::of(new))
                 && old.metadata.deletion_timestamp == new.metadata.deletion_timestamp
         });
         if same && same_labels {
@@ -149,6 +155,7 @@ impl Shared {
             state.queue.remove(&info.key);
             state.cluster.nominated.remove(&info.key);
             state.cluster.add_pod(info, node);
+            state.queue_resize(new);
             let mut events = if was_there { ClusterEvents::NONE } else { ClusterEvents::POD_ASSIGNED };
             if was_there && !same_labels {
                 events = events.or(ClusterEvents::POD_LABELS);

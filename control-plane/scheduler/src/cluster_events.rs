@@ -34,6 +34,8 @@ impl ClusterEvents {
     pub const NODE_FEATURES: Self = Self(1 << 11);
     /// A node's annotations changed. No plugin reads them, but extenders may.
     pub const NODE_ANNOTATIONS: Self = Self(1 << 12);
+    /// A node's `podPreemptionPolicy` changed.
+    pub const NODE_PREEMPTION_POLICY: Self = Self(1 << 13);
     pub const ALL: Self = Self(u16::MAX);
 
     pub const fn or(self, other: Self) -> Self {
@@ -46,7 +48,7 @@ impl ClusterEvents {
 
     /// Returns the name under which the scheduler's metrics report the first cluster event in this set, such as `NodeAdd`.
     pub fn label(self) -> &'static str {
-        const LABELS: [&str; 13] = [
+        const LABELS: [&str; 14] = [
             "NodeAdd",
             "NodeUpdateNodeLabel",
             "NodeUpdateNodeTaint",
@@ -60,6 +62,7 @@ impl ClusterEvents {
             "ResourceClaimUpdate",
             "NodeUpdateNodeDeclaredFeature",
             "NodeUpdateNodeAnnotation",
+            "NodeUpdateNodePreemptionPolicy",
         ];
         LABELS.get(self.0.trailing_zeros() as usize).copied().unwrap_or_default()
     }

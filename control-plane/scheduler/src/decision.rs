@@ -11,6 +11,7 @@ use crate::fit_error::FitError;
 use crate::framework::{Cycle, Rejection, Task};
 use crate::metrics::Stopwatch;
 use crate::node_info::NodeInfo;
+use crate::plugins::runs_for;
 use crate::profile::Profile;
 use crate::ranking;
 
@@ -203,7 +204,7 @@ fn explain<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &mut Diagnosi
 }
 
 /// Runs the PostFilter plugins for a pod that fits on no node. They may deallocate its claims or preempt other pods.
-fn run_post_filters<'a>(
+pub fn run_post_filters<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
     filters: &Filters<'a>,
@@ -212,7 +213,7 @@ fn run_post_filters<'a>(
 ) -> Box<Failure> {
     let mut failure = Box::new(Failure { error: FitError::of(diagnosis, whole), ..Failure::default() });
     let mut stopwatch = Stopwatch::start(cycle.pod);
-    for row in &profile.post_filters {
+    for row in profile.post_filters.iter().filter(|row| runs_for(row.name, cycle.pod)) {
         let result = (row.run)(cycle, filters, diagnosis);
         let message = &mut failure.error.post_filter;
         if !message.is_empty() && !result.message.is_empty() {

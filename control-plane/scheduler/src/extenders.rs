@@ -10,6 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, HashMap};
 
+use features::KubernetesVersion;
 use futures::executor::block_on;
 use futures::future::join_all;
 use serde::Serialize;
@@ -131,6 +132,12 @@ pub fn add_scores(cycle: Cycle<'_>, nodes: &[&NodeInfo], totals: &mut [i64]) {
     }
 }
 
+/// Returns whether an extender is asked for victims on nodes that lack only what it manages, as it is from Kubernetes 1.38 on.
+pub fn may_add_victims(cycle: Cycle<'_>) -> bool {
+    let mut reviewers = called_for(cycle.args, cycle.pod, |verbs| &verbs.preempt);
+    cycle.cluster.features.since(KubernetesVersion::V1_38) && cycle.pod.resize.is_none() && reviewers.next().is_some()
+}
+
 /// Lets extenders drop candidates of a preemption, or change their victims. Upstream: `callExtenders`.
 pub fn review_victims<'a>(
     cycle: Cycle<'a>,
@@ -143,6 +150,7 @@ pub fn review_victims<'a>(
         let reviewed = block_on(extender.review_victims(verb, cycle.pod, &candidates));
         candidates = extender.unless_ignored(reviewed)?.unwrap_or(candidates);
     }
+    candidates.retain(|candidate| !candidate.victims.is_empty());
     Ok(candidates)
 }
 
@@ -228,13 +236,14 @@ impl Extender {
         let args = PreemptionArgs { pod: &pod.pod, node_name_to_meta_victims: victims.collect() };
         let result: PreemptionResult = self.call(verb, &args).await?;
         let candidate = |(name, victims): (String, MetaVictims)| {
-            let mut nodes = candidates.iter().map(|candidate| candidate.node);
-            let Some(node) = nodes.find(|node| node.name == name) else {
+            let Some(Candidate { node, victims: proposed, .. }) = candidates.iter().find(|one| one.node.name == name)
+            else {
                 return Err(ExtenderError::UnknownNode(self.name.clone(), name));
             };
             let find = |victim: &MetaPod| node.pods.values().find(|pod| pod.uid == victim.uid).cloned();
             let pods: Option<Vec<_>> = victims.pods.iter().flatten().map(find).collect();
-            let candidate = pods.and_then(|pods| Candidate::new(node, pods, victims.broken_budgets));
+            let pods = pods.filter(|pods| !pods.is_empty() || proposed.is_empty());
+            let candidate = pods.map(|pods| Candidate::new(node, pods, victims.broken_budgets));
             candidate.ok_or_else(|| ExtenderError::UnknownVictims(self.name.clone(), name))
         };
         result.victims.into_iter().flatten().map(candidate).collect()

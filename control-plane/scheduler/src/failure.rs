@@ -25,7 +25,7 @@ impl Shared {
         permit: OwnedSemaphorePermit,
     ) {
         let Failure { error, nominated, task } = *failure;
-        if !self.still_waits(&pod) {
+        if !self.still_waits(&pod) && self.still_deferred(&pod).is_none() {
             return;
         }
         let message = error.to_string();
@@ -52,7 +52,8 @@ impl Shared {
     /// Reports a failed attempt with an event and the pod's condition. `nominated` sets the nominated node, and an empty name clears it.
     pub async fn record_failure(&self, pod: &PodInfo, reason: &str, message: String, nominated: Option<&str>) {
         self.handle_for(pod).recorder.record(&pod.pod, EventType::Warning, "FailedScheduling", shorten(&message));
-        let Some(status) = status_patch(&pod.pod, reason, &message, nominated) else {
+        // A pod whose resize does not fit is scheduled all the same.
+        let Some(status) = status_patch(&pod.pod, reason, &message, nominated).filter(|_| pod.resize.is_none()) else {
             return;
         };
         let patch = Patch::Strategic(json!({"status": status}));

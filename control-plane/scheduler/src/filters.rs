@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use crate::cluster_events::ClusterEvents;
 use crate::framework::{Abort, Cycle, Filter, NodeFilter, Rejection};
 use crate::node_info::NodeInfo;
-use crate::plugins::LOCAL;
+use crate::plugins::{LOCAL, runs_for};
 use crate::pod_info::PodInfo;
 use crate::profile::Profile;
 
@@ -36,7 +36,7 @@ impl<'a> Filters<'a> {
     /// Prepares the profile's filters for the pod (PreFilter). Fails if a filter rejects the pod regardless of the node.
     pub fn prepare(cycle: Cycle<'a>, profile: &Profile) -> Result<Self, PluginRejection> {
         let mut filters = Self::default();
-        for by in &profile.filters {
+        for by in profile.filters.iter().filter(|row| runs_for(row.name, cycle.pod)) {
             let result = (by.prepare)(cycle).map_err(|rejection| PluginRejection { by, rejection })?;
             if let Some(names) = result.only {
                 filters.narrowed_by.insert(by.name);

@@ -41,6 +41,7 @@ mod preemption;
 mod profile;
 mod queue;
 mod ranking;
+mod resize;
 mod resources;
 mod scheduler;
 mod selections;

@@ -55,6 +55,20 @@ pub static VICTIMS: HistogramVec<0> = Scheduler.histogram(
     [],
     &exponential_buckets::<7>(1.0, 2.0),
 );
+pub static RESIZE_ALGORITHM: HistogramVec<0> = Scheduler.histogram(
+    "scheduler_resize_scheduling_algorithm_duration_seconds",
+    "Time to evaluate a deferred resize",
+    [],
+    &SECONDS,
+);
+pub static RESIZE_PREEMPTIONS: CounterVec<0> =
+    Scheduler.counter("scheduler_resize_preemption_attempts_total", "Attempts to preempt pods for a resize", []);
+pub static RESIZE_VICTIMS: HistogramVec<0> = Scheduler.histogram(
+    "scheduler_resize_preemption_victims",
+    "Victims of a preemption for a resize",
+    [],
+    &exponential_buckets::<7>(1.0, 2.0),
+);
 pub static INCOMING: CounterVec<2> =
     Scheduler.counter("scheduler_queue_incoming_pods_total", "Pods that entered a queue", ["event", "queue"]);
 
@@ -81,8 +95,11 @@ fn profile(pod: &PodInfo) -> &str {
     name.unwrap_or(DEFAULT_NAME)
 }
 
-/// Records a scheduling attempt with its result: `scheduled`, `unschedulable` or `error`.
+/// Records a scheduling attempt with its result: `scheduled`, `unschedulable` or `error`. The evaluation of a resize is not one.
 pub fn attempted(waiting: &Waiting, result: &str) {
+    if waiting.pod.resize.is_some() {
+        return;
+    }
     let labels = [profile(&waiting.pod), result];
     ATTEMPTS.with(labels).inc();
     ATTEMPT_DURATIONS.with(labels).observe(waiting.tried.elapsed().as_secs_f64());

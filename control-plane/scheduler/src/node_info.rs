@@ -108,12 +108,39 @@ impl NodeInfo {
         let pod = self.pods.remove(key)?;
         shrink(&mut self.pods);
         self.record_change(-1, &pod);
-        self.requested.subtract(&pod.requests);
-        self.scored.subtract(&pod.non_zero_requests);
+        if self.requested.is_saturated() || self.scored.is_saturated() {
+            (self.requested, self.scored) = Default::default();
+            for other in self.pods.values() {
+                self.requested.add(&other.requests);
+                self.scored.add(&other.non_zero_requests);
+            }
+        } else {
+            self.requested.subtract(&pod.requests);
+            self.scored.subtract(&pod.non_zero_requests);
+        }
         if !pod.host_ports.is_empty() {
             let others = self.pods.values().flat_map(|other| &other.host_ports);
             self.host_ports = others.cloned().collect();
         }
         Some(pod)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn requests_of_a_node_are_right_again_after_a_pod_that_made_their_sum_overflow() {
+        let mut node = NodeInfo::new("n", NodeId::default());
+        for (name, memory) in [("small", "100"), ("huge", "8Ei")] {
+            let container = json!({"name": "c", "resources": {"requests": {"memory": memory}}});
+            let pod = json!({"metadata": {"namespace": "ns", "name": name}, "spec": {"containers": [container]}});
+            node.add_pod(Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))));
+        }
+        node.remove_pod(&ObjectKey::new("ns", "huge"));
+        assert_eq!((node.requested.memory, node.scored.memory), (100, 100));
     }
 }

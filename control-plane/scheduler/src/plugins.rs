@@ -3,6 +3,7 @@
 //! Upstream: `pkg/scheduler/framework/plugins/registry.go`.
 
 mod balanced_allocation;
+mod deferred_pod_scheduling;
 mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
@@ -22,7 +23,15 @@ mod volume_zone;
 
 use crate::cluster_events::ClusterEvents;
 use crate::framework::{Filter, Normalize, PostFilter, PreEnqueue, Reserve, Score};
+use crate::pod_info::PodInfo;
 use crate::preemption;
+
+pub const DEFERRED_POD_SCHEDULING: &str = "DeferredPodScheduling";
+
+/// Returns whether the plugin `name` runs for the pod. Few have a say in the resize of a pod that is already on its node.
+pub fn runs_for(name: &str, pod: &PodInfo) -> bool {
+    pod.resize.is_none() || [DEFERRED_POD_SCHEDULING, "NodeResourcesFit", "DefaultPreemption"].contains(&name)
+}
 
 /// The cluster events that requeue a pod that was rejected by a plugin which also considers the pods on other nodes, such as inter-pod
 /// affinity.
@@ -42,6 +51,11 @@ pub static FILTERS: &[Filter] = &[
     Filter { name: "TaintToleration", events: |_| ClusterEvents::NODE_TAINTS, prepare: taint_toleration::filter },
     Filter { name: "NodeAffinity", events: |_| ClusterEvents::NODE_LABELS, prepare: node_affinity::filter },
     Filter { name: "NodePorts", events: |_| ClusterEvents::POD_DELETED, prepare: node_ports::filter },
+    Filter {
+        name: DEFERRED_POD_SCHEDULING,
+        events: |_| ClusterEvents::NODE_PREEMPTION_POLICY,
+        prepare: deferred_pod_scheduling::filter,
+    },
     Filter {
         name: "NodeResourcesFit",
         events: |_| ClusterEvents::NODE_ALLOCATABLE.or(ClusterEvents::POD_DELETED),
@@ -75,7 +89,12 @@ pub static FILTERS: &[Filter] = &[
     Filter { name: "InterPodAffinity", events: inter_pod_affinity::events, prepare: inter_pod_affinity::filter },
     Filter {
         name: "DynamicResources",
-        events: |_| ClusterEvents::DEVICES.or(ClusterEvents::NODE_LABELS).or(ClusterEvents::NODE_ALLOCATABLE),
+        events: |_| {
+            ClusterEvents::DEVICES
+                .or(ClusterEvents::NODE_LABELS)
+                .or(ClusterEvents::NODE_ALLOCATABLE)
+                .or(ClusterEvents::NODE_FEATURES)
+        },
         prepare: dynamic_resources::filter,
     },
     Filter {

@@ -26,6 +26,39 @@ pub struct HostPort {
 /// The reason of a preemption victim's `DisruptionTarget` condition.
 pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 
+/// The type and the reason of the condition which says that a deferred resize needs no preemption.
+pub const EVALUATED: (&str, &str) = ("SchedulerEvaluationCompleted", "DeferredPodResize");
+const RESIZE_PENDING: &str = "PodResizePending";
+
+/// A resize that the pod's node has deferred.
+#[derive(Debug, PartialEq, Eq)]
+pub struct DeferredResize {
+    /// The part of the pod's requests that the node has not granted.
+    pub missing: Resources,
+}
+
+impl DeferredResize {
+    pub fn of(pod: &Pod) -> Option<Box<Self>> {
+        Self::is_evaluated(pod)?;
+        // A pod whose resize is infeasible counts with what it has.
+        let mut granted = pod.clone();
+        let conditions = granted.status.iter_mut().flat_map(|status| status.conditions.iter_mut().flatten());
+        conditions.filter(|c| c.type_ == RESIZE_PENDING).for_each(|c| c.reason = Some("Infeasible".into()));
+        let mut missing = pod_requests(pod);
+        missing.subtract(&pod_requests(&granted));
+        Some(Box::new(Self { missing }))
+    }
+
+    /// Returns whether the scheduler has found room for the pod's current spec, or `None` if the pod has no deferred resize.
+    pub fn is_evaluated(pod: &Pod) -> Option<bool> {
+        pod.spec.as_ref()?.node_name.as_ref().filter(|name| !name.is_empty())?;
+        let conditions = pod.status.as_ref()?.conditions.as_deref()?;
+        let find = |(kind, reason)| conditions.iter().find(|c| c.type_ == kind && c.reason.as_deref() == Some(reason));
+        find((RESIZE_PENDING, "Deferred"))?;
+        Some(find(EVALUATED).is_some_and(|c| c.status == "True" && c.observed_generation == pod.metadata.generation))
+    }
+}
+
 /// A pod, as the scheduler sees it.
 #[derive(Debug)]
 pub struct PodInfo {
@@ -42,6 +75,7 @@ pub struct PodInfo {
     pub priority: i32,
     pub requests: Resources,
     pub non_zero_requests: Resources,
+    pub resize: Option<Box<DeferredResize>>,
     pub host_ports: Vec<HostPort>,
     /// The UID of the pod's controlling owner.
     pub controller: Option<String>,
@@ -88,6 +122,7 @@ impl PodInfo {
             priority: spec.priority.unwrap_or(0),
             requests: pod_requests(&pod),
             non_zero_requests: pod_non_zero_requests(&pod),
+            resize: DeferredResize::of(&pod),
             host_ports: host_ports(spec),
             controller: controller_of(&pod),
             started: start_time(&pod).map(OnceLock::from).unwrap_or_default(),

@@ -22,22 +22,22 @@ use crate::args::PreemptionArgs;
 use crate::filters::{Diagnosis, Filters};
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, PostFilterResult, Rejection};
-use crate::metrics::{PREEMPTIONS, VICTIMS};
+use crate::metrics::{PREEMPTIONS, RESIZE_PREEMPTIONS, RESIZE_VICTIMS, VICTIMS};
 use crate::node_info::NodeInfo;
-
-const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
 /// Runs preemption for a pod that fits on no node. Returns the best node on which evicting other pods makes room, with the task that evicts
 /// them, or else a message that says why preemption does not help.
 pub fn run<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a>) -> PostFilterResult {
-    PREEMPTIONS.with([]).inc();
+    let is_resize = cycle.pod.resize.is_some();
+    let (attempts, victims) = if is_resize { (&RESIZE_PREEMPTIONS, &RESIZE_VICTIMS) } else { (&PREEMPTIONS, &VICTIMS) };
+    attempts.with([]).inc();
     if let Some(why) = not_eligible(cycle, diagnosis) {
         return PostFilterResult { message: format!("preemption: {why}"), ..PostFilterResult::default() };
     }
-    let count = |best: &Candidate<'_>| VICTIMS.with([]).observe(best.victims.len() as f64);
+    let count = |best: &Candidate<'_>| victims.with([]).observe(best.victims.len() as f64);
     match choose(cycle, filters, diagnosis).inspect(count) {
         Ok(best) => PostFilterResult {
-            message: placement_message(&best, cycle.cluster.features),
+            message: placement_message(&best, is_resize, cycle.cluster.features),
             nominated: Some(best.node.name.clone()),
             task: Some(eviction::task(cycle, best)),
         },
@@ -50,12 +50,13 @@ pub fn run<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a
     }
 }
 
-fn placement_message(best: &Candidate<'_>, features: Features) -> String {
+fn placement_message(best: &Candidate<'_>, is_resize: bool, features: Features) -> String {
     if !features.since(KubernetesVersion::V1_37) {
         return String::new();
     }
     let (node, victims) = (&best.node.name, best.victims.len());
-    format!("preemption: found a potential placement for pod on node {node}, preempting {victims} victims")
+    let found = if is_resize { "potential victims for pod resize" } else { "a potential placement for pod" };
+    format!("preemption: found {found} on node {node}, preempting {victims} victims")
 }
 
 /// Returns the reason why the pod may not preempt other pods now, or `None` if it may.
@@ -64,18 +65,23 @@ fn not_eligible(cycle: Cycle<'_>, diagnosis: &Diagnosis<'_>) -> Option<&'static 
     if policy == Some("Never") {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
+    let has_victim =
+        |node: &NodeInfo| node.pods.values().any(|p| p.priority < cycle.pod.priority && p.is_being_preempted());
+    if cycle.pod.resize.is_some() {
+        let waits = has_victim(cycle.cluster.node_of(&cycle.pod.key)?);
+        return waits.then_some("not eligible due to a terminating pod on the assigned node.");
+    }
     let nominated = cycle.cluster.nominated.node_of(&cycle.pod.key)?;
     let node = cycle.cluster.node(nominated)?;
     let still_suits = diagnosis.candidates().any(|n| n.name == node.name);
-    let mut pods = node.pods.values();
-    let waits = pods.any(|p| p.priority < cycle.pod.priority && p.is_being_preempted());
-    (still_suits && waits).then_some("not eligible due to a terminating pod on the nominated node.")
+    (still_suits && has_victim(node)).then_some("not eligible due to a terminating pod on the nominated node.")
 }
 
 /// Chooses the best node on which preempting lower-priority pods makes room for the pod, or returns why there is none.
 fn choose<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a>) -> Result<Candidate<'a>, FitError> {
+    let purpose = if cycle.pod.resize.is_some() { "pod resize" } else { "scheduling" };
     let mut why_not = Diagnosis {
-        others: Some(Rejection::unresolvable(NOT_HELPFUL)),
+        others: Some(Rejection::unresolvable(format!("Preemption is not helpful for {purpose}"))),
         total: diagnosis.total,
         ..Diagnosis::default()
     };
@@ -95,7 +101,9 @@ fn choose<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a>
             break;
         }
     }
-    let found = crate::extenders::review_victims(cycle, found).map_err(|error| FitError::aborted(&error))?;
+    if cycle.pod.resize.is_none() {
+        found = crate::extenders::review_victims(cycle, found).map_err(|error| FitError::aborted(&error))?;
+    }
     let best = found.into_iter().min_by_key(Candidate::harm);
     best.ok_or_else(|| FitError::of(&why_not, None))
 }

@@ -87,6 +87,14 @@ impl Resources {
         self.combine(other, |a, b| a.saturating_sub(b));
     }
 
+    /// Returns whether an amount has reached the largest number, so that a sum may have lost a part.
+    pub fn is_saturated(&self) -> bool {
+        [self.cpu_milli, self.memory, self.ephemeral_storage]
+            .iter()
+            .chain(self.others.values())
+            .any(|amount| *amount == i64::MAX)
+    }
+
     /// Raises each resource to at least its amount in `other`.
     pub fn raise_to(&mut self, other: &Self) {
         self.combine(other, i64::max);

@@ -214,6 +214,7 @@ impl Shared {
                     let binding = self.clone().bind(waiting, node, tasks, permit);
                     tokio::spawn(binding.instrument(span));
                 }
+                Some(Decision::ResizeFits(waiting)) => drop(tokio::spawn(self.clone().report_resize(waiting, permit))),
                 Some(Decision::Wait(pod, failure)) => {
                     let span = tracing::debug_span!("unschedulable", pod = %pod.key);
                     let handling = self.clone().handle_failure(pod, failure, permit);

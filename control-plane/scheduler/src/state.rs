@@ -15,10 +15,11 @@ use crate::equivalence_cache::EquivalenceCache;
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, Task};
 use crate::metrics::{self, Stopwatch};
-use crate::plugins::RESERVES;
+use crate::plugins::{RESERVES, runs_for};
 use crate::pod_info::PodInfo;
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Queue, Waiting};
+use crate::resize;
 
 /// The duration above which a scheduling decision counts as slow. After a slow decision for a pod, the pods of other namespaces are
 /// scheduled before further pods of that pod's namespace.
@@ -43,7 +44,9 @@ pub enum Decision {
     /// The scheduler has chosen a node for the pod, and already counts the pod on that node. The plugins' `tasks` must complete before the
     /// pod is bound.
     Bind { waiting: Waiting, node: String, tasks: Vec<(&'static str, Task)> },
-    /// The pod could not be scheduled and was requeued.
+    /// The pod's deferred resize fits on its node without preemption.
+    ResizeFits(Waiting),
+    /// The pod could not be scheduled or resized, and was requeued.
     Wait(Arc<PodInfo>, Box<Failure>),
 }
 
@@ -95,6 +98,9 @@ impl State {
         }
         let (waiting, profile) = self.next(now)?;
         let _span = tracing::debug_span!("schedule", pod = %waiting.pod.key).entered();
+        if waiting.pod.resize.is_some() {
+            return Some(self.decide_resize(waiting, &profile, now));
+        }
         self.cluster.arrange();
         let cycle = Cycle { pod: &waiting.pod, cluster: &self.cluster, args: &profile.args };
         let place = || schedule(cycle, &profile, &mut self.equivalence_cache, self.start);
@@ -112,20 +118,31 @@ impl State {
         });
         Some(match reserved {
             Ok((node, tasks)) => Decision::Bind { waiting, node, tasks },
-            Err(failure) => {
-                let pod = waiting.pod.clone();
-                if let Some(node) = &failure.nominated {
-                    self.cluster.nominated.set(pod.clone(), node);
-                }
-                // A slow decision must not use up its own backoff.
-                let now = if took > SLOW_DECISION { now + took } else { now };
-                match failure.error.aborted {
-                    Some(_) => self.queue.back_off(waiting, now),
-                    None => self.queue.unschedulable(waiting, failure.error.events, now),
-                }
-                Decision::Wait(pod, failure)
-            }
+            // A slow decision must not use up its own backoff.
+            Err(failure) => self.requeue(waiting, failure, if took > SLOW_DECISION { now + took } else { now }),
         })
+    }
+
+    fn decide_resize(&mut self, waiting: Waiting, profile: &Profile, now: Instant) -> Decision {
+        let (cycle, began) = (Cycle { pod: &waiting.pod, cluster: &self.cluster, args: &profile.args }, Instant::now());
+        let evaluated = catch_unwind(AssertUnwindSafe(|| resize::evaluate(cycle, profile)));
+        metrics::RESIZE_ALGORITHM.with([]).observe(began.elapsed().as_secs_f64());
+        match evaluated.unwrap_or_else(|_| Err(panicked())) {
+            Ok(()) => Decision::ResizeFits(waiting),
+            Err(failure) => self.requeue(waiting, failure, now),
+        }
+    }
+
+    fn requeue(&mut self, waiting: Waiting, failure: Box<Failure>, now: Instant) -> Decision {
+        let pod = waiting.pod.clone();
+        if let Some(node) = &failure.nominated {
+            self.cluster.nominated.set(pod.clone(), node);
+        }
+        match failure.error.aborted {
+            Some(_) => self.queue.back_off(waiting, now),
+            None => self.queue.unschedulable(waiting, failure.error.events, now),
+        }
+        Decision::Wait(pod, failure)
     }
 
     /// Pops the next pod that no PreEnqueue plugin holds back, and returns it with its profile.
@@ -133,7 +150,7 @@ impl State {
         loop {
             let waiting = self.queue.pop(now)?;
             let profile = self.profile(&waiting.pod)?.clone();
-            let mut gates = profile.pre_enqueues.iter().copied();
+            let mut gates = profile.pre_enqueues.iter().copied().filter(|row| runs_for(row.name, &waiting.pod));
             match gates.find(|row| !(row.admits)(&self.cluster, &waiting.pod)) {
                 Some(row) => self.queue.hold_back(waiting, row.events, now),
                 None => return Some((waiting, profile)),

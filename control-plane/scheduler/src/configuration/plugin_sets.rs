@@ -8,7 +8,7 @@
 use api_machinery::{FieldError, FieldPath};
 
 use super::document::{Plugin, PluginSet, PluginSets};
-use crate::plugins::{FILTERS, POST_FILTERS, RESERVES, SCORES};
+use crate::plugins::{DEFERRED_POD_SCHEDULING, FILTERS, POST_FILTERS, RESERVES, SCORES};
 use crate::profile::Profile;
 
 const MULTI_POINT: &str = "multiPoint";
@@ -30,6 +30,8 @@ const POINTS: &[&str] = &[
     MULTI_POINT,
     "placementGenerate",
     "placementScore",
+    "placementFeasible",
+    "podGroupPostFilter",
 ];
 
 /// The plugins whose behavior is built into the scheduler's core, each with the extension point that it implements.
@@ -85,6 +87,7 @@ pub fn apply(
     }
     profile.pre_enqueues.retain(|row| is_on(row.name, "preEnqueue"));
     profile.filters.retain(|row| is_on(row.name, "filter") && !is_off(sets.get("preFilter"), row.name));
+    profile.filters.retain(|row| row.name != DEFERRED_POD_SCHEDULING || is_on(row.name, "bind"));
     profile.scores = SCORES
         .iter()
         .filter(|row| !is_off(sets.get("preScore"), row.name))

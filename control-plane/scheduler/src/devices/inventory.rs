@@ -11,10 +11,12 @@ use api_client::devices::rule_selects;
 use corev1_helpers::node_selector_matches;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
-    CounterSet, Device, DeviceClass, DeviceTaint, DeviceTaintRule, ResourceSlice, ResourceSliceSpec,
+    CounterSet, Device, DeviceClass, DeviceCounterConsumption, DeviceTaint, DeviceTaintRule, ResourceSlice,
+    ResourceSliceSpec,
 };
 
 use super::selectors::{Matches, Selectors};
+use super::usage::amount;
 use crate::node_info::NodeInfo;
 
 /// The prefix of the implicit extended resource name that every DeviceClass has.
@@ -53,7 +55,8 @@ pub enum PoolState {
     },
     /// The driver has not yet published all ResourceSlices of the pool.
     Incomplete,
-    /// The device pool has two devices or two counter sets with the same name, or a device that consumes a counter that does not exist.
+    /// The device pool has two devices or two counter sets with the same name, a negative counter, or a device that consumes a counter that
+    /// does not exist.
     Invalid,
 }
 
@@ -111,6 +114,18 @@ impl<'a> Offer<'a> {
     pub fn is_shareable(self) -> bool {
         self.device.allow_multiple_allocations == Some(true)
     }
+
+    /// Returns the calls that a node must not make to the driver for this device.
+    pub fn skipped_operations(self) -> &'a [String] {
+        self.slice.spec().skip_node_operations.as_deref().unwrap_or_default()
+    }
+}
+
+/// Returns whether the node's agent knows `skipNodeOperations`. Another would wait for a driver that may not run on nodes at all.
+pub fn can_skip_operations(node: &NodeInfo) -> bool {
+    let status = node.node.as_ref().and_then(|node| node.status.as_ref());
+    let mut declared = status.iter().flat_map(|status| status.declared_features.iter().flatten());
+    declared.any(|feature| feature == "DRAOptionalNodeOperations")
 }
 
 impl Slice {
@@ -168,12 +183,17 @@ impl Pool {
         })
     }
 
+    fn consumptions(&self) -> impl Iterator<Item = &DeviceCounterConsumption> {
+        self.devices().flat_map(|device| device.consumes_counters.iter().flatten())
+    }
+
     fn is_valid(&self) -> bool {
         let (mut names, mut sets) = (HashSet::new(), HashMap::new());
-        let mut consumed = self.devices().flat_map(|d| d.consumes_counters.iter().flatten());
+        let counters = self.counter_sets().map(|set| &set.counters).chain(self.consumptions().map(|set| &set.counters));
         self.devices().all(|device| names.insert(&device.name))
+            && counters.flat_map(BTreeMap::values).all(|counter| amount(&counter.value).sign() >= 0)
             && self.counter_sets().all(|set| sets.insert(&set.name, &set.counters).is_none())
-            && consumed.all(|consumed| {
+            && self.consumptions().all(|consumed| {
                 let set = sets.get(&consumed.counter_set);
                 set.is_some_and(|set| consumed.counters.keys().all(|name| set.contains_key(name)))
             })

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/dynamicresources.go`.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::allocator::{AllocationError, Outcome, Steps, Wanted, allocate, requests};
 use super::extended::{self, Mappings};
+use super::inventory::can_skip_operations;
 use super::{BindingState, Devices};
 use crate::framework::Rejection;
 use crate::node_info::NodeInfo;
@@ -46,13 +48,17 @@ pub struct Fit {
 
 /// The reason why a node cannot satisfy a pod's claims.
 pub enum Unfit {
-    Rejected(&'static str),
+    Rejected(Cow<'static, str>),
+    /// No other node is tried either.
     Failed(AllocationError),
 }
 
 impl From<AllocationError> for Unfit {
     fn from(error: AllocationError) -> Self {
-        Self::Failed(error)
+        match error {
+            AllocationError::PoolUnusable { .. } => Self::Rejected(error.to_string().into()),
+            _ => Self::Failed(error),
+        }
     }
 }
 
@@ -69,7 +75,10 @@ pub fn are_generated(pod: &PodInfo, devices: &Devices) -> bool {
 pub fn is_available_on(claim: &ResourceClaim, node: &NodeInfo, binding_timeout: Duration, now: Timestamp) -> bool {
     let selector = allocation(claim).and_then(|allocation| allocation.node_selector.as_ref());
     let state = || BindingState::of(claim, binding_timeout, now);
+    let mut devices = allocation(claim).into_iter().flat_map(allocated_devices);
+    let skips_operations = devices.any(|device| device.skip_node_operations.iter().flatten().next().is_some());
     selector.is_none_or(|selector| node_selector_matches(selector, &node.name, node.labels()))
+        && (!skips_operations || can_skip_operations(node))
         && matches!(state(), BindingState::Ready | BindingState::Pending)
 }
 
@@ -158,7 +167,7 @@ impl<'a> PodClaims<'a> {
 
     pub fn on(&self, node: &NodeInfo, binding_timeout: Duration, now: Timestamp, steps: &Steps) -> Result<Fit, Unfit> {
         if !self.claims.iter().all(|claim| is_available_on(claim, node, binding_timeout, now)) {
-            return Err(Unfit::Rejected(NOT_ON_NODE));
+            return Err(Unfit::Rejected(NOT_ON_NODE.into()));
         }
         let open = self.claims.iter().filter(|claim| allocation(claim).is_none());
         let mut open: Vec<Arc<ResourceClaim>> = open.map(|claim| Arc::clone(claim)).collect();
@@ -174,8 +183,8 @@ impl<'a> PodClaims<'a> {
                 let allocations = open.into_iter().zip(results).collect();
                 Ok(Fit { allocations, mappings })
             }
-            Outcome::NoDevices => Err(Unfit::Rejected("cannot allocate all claims")),
-            Outcome::InvalidPools => Err(Unfit::Rejected("invalid resource pools were encountered")),
+            Outcome::NoDevices => Err(Unfit::Rejected("cannot allocate all claims".into())),
+            Outcome::InvalidPools => Err(Unfit::Rejected("invalid resource pools were encountered".into())),
         }
     }
 

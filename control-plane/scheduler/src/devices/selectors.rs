@@ -105,10 +105,17 @@ impl Selectors {
 
 /// Converts a device attribute to its CEL value. Returns `None` for a type that this version does not know.
 pub fn attribute_value(attribute: &DeviceAttribute) -> Option<DeviceValue<'_>> {
+    fn list<'a, T>(values: Option<&'a Vec<T>>, convert: fn(&'a T) -> DeviceValue<'a>) -> Option<DeviceValue<'a>> {
+        Some(DeviceValue::List(values?.iter().map(convert).collect()))
+    }
     let text = attribute.string.as_deref().map(DeviceValue::String);
     text.or(attribute.version.as_deref().map(DeviceValue::Version))
         .or(attribute.int.map(DeviceValue::Int))
         .or(attribute.bool.map(DeviceValue::Bool))
+        .or_else(|| list(attribute.strings.as_ref(), |text| DeviceValue::String(text)))
+        .or_else(|| list(attribute.versions.as_ref(), |text| DeviceValue::Version(text)))
+        .or_else(|| list(attribute.ints.as_ref(), |number| DeviceValue::Int(*number)))
+        .or_else(|| list(attribute.bools.as_ref(), |flag| DeviceValue::Bool(*flag)))
 }
 
 fn evaluate(program: &Program, offer: Offer<'_>, budget: &mut Budget) -> Result<bool, SelectorError> {

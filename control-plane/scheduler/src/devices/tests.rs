@@ -234,6 +234,7 @@ impl World {
                 }
                 failure.unwrap_or(node)
             }
+            Decision::ResizeFits(_) => unreachable!("no pod is resized"),
             Decision::Wait(_, failure) => {
                 assert_eq!(self.run(Vec::from_iter(failure.task)).await, None);
                 let message = failure.error.to_string();

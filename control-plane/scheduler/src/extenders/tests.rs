@@ -75,6 +75,7 @@ impl Fixture {
         self.state.queue.add(pod, now);
         match self.state.decide(now).expect("a decision") {
             Decision::Bind { node, .. } => node,
+            Decision::ResizeFits(_) => unreachable!("no pod is resized"),
             Decision::Wait(_, failure) => match failure.nominated.filter(|node| !node.is_empty()) {
                 Some(node) => format!("nominated {node}"),
                 None => failure.error.to_string(),
@@ -143,4 +144,16 @@ fn an_extender_with_a_bind_verb_binds_only_the_pods_that_it_manages() {
     assert_eq!(bound(gpu_pod()), Err("taken".into()));
     let expected = json!({"PodName": "p", "PodNamespace": "default", "PodUID": "p", "Node": "a"});
     assert_eq!(scheduler.requests.recv().expect("a call").1, expected);
+}
+
+#[test]
+fn extender_names_the_victims_on_nodes_that_lack_only_its_resource() {
+    let busy = json!({"FailedNodes": {"a": "busy", "b": "busy", "c": "busy"}});
+    let victims = json!({"NodeNameToMetaVictims": {"a": {"Pods": []}, "b": {"Pods": [{"UID": "on-b"}]}}});
+    let extender = json!({"filterVerb": "filter", "preemptVerb": "preempt", "nodeCacheCapable": true});
+    let mut scheduler = Fixture::new(extender, &[busy, victims]);
+    for node in ["a", "b"] {
+        scheduler.state.cluster.add_pod(pod(&format!("on-{node}"), 0, json!({})), node);
+    }
+    assert_eq!(scheduler.decide(gpu_pod()), "nominated b");
 }

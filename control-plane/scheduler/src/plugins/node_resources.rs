@@ -6,6 +6,7 @@ use crate::args::NodeResourcesArgs;
 use crate::framework::{Cycle, PreFilterResult, Reason, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
+use crate::resources::Resources;
 
 /// A pod's request for a resource other than CPU, memory and storage.
 struct Other<'a> {
@@ -35,12 +36,26 @@ fn is_ignored(args: &NodeResourcesArgs, name: &str) -> bool {
         && (args.ignored.iter().any(|n| n == name) || args.ignored_groups.iter().any(|g| g == group))
 }
 
+/// Returns what the node's other pods use, as its agent counts when it considers the pod's resize: without their own deferred resizes.
+fn used_beside(pod: &PodInfo, node: &NodeInfo) -> Resources {
+    let mut used = node.requested.clone();
+    for other in node.pods.values() {
+        match &other.resize {
+            _ if other.key == pod.key => used.subtract(&other.requests),
+            Some(resize) => used.subtract(&resize.missing),
+            None => {}
+        }
+    }
+    used
+}
+
 /// Returns a rejection that names every resource of which the node has too little, or `None` if the pod fits.
 fn insufficient(pod: &PodInfo, others: &[Other<'_>], node: &NodeInfo) -> Option<Rejection> {
-    let (wanted, used, all) = (&pod.requests, &node.requested, &node.allocatable);
+    let beside_resize = pod.resize.as_ref().map(|_| used_beside(pod, node));
+    let (wanted, used, all) = (&pod.requests, beside_resize.as_ref().unwrap_or(&node.requested), &node.allocatable);
     let mut reasons: Vec<Reason> = Vec::new();
     let mut too_large = false;
-    if used.pods + 1 > all.pods {
+    if pod.resize.is_none() && used.pods + 1 > all.pods {
         reasons.push("Too many pods".into());
     }
     let mut check = |wanted: i64, used: i64, all: i64, reason: &dyn Fn() -> Reason| {

@@ -7,17 +7,16 @@ use api_client::ObjectKey;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::decision::rejection_of;
+use crate::extenders;
 use crate::filters::Filters;
 use crate::framework::{Cycle, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
-const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
-
 /// A node on which the pod would fit after preempting some other pods.
 pub struct Candidate<'a> {
     pub node: &'a NodeInfo,
-    /// The pods to preempt, the most important first. There is at least one.
+    /// The pods to preempt, the most important first. There are none only while an extender has yet to name them.
     pub victims: Vec<Arc<PodInfo>>,
     /// The number of victims whose eviction violates a PodDisruptionBudget.
     pub broken_budgets: usize,
@@ -32,10 +31,9 @@ fn age(pod: &PodInfo) -> Age {
 }
 
 impl<'a> Candidate<'a> {
-    /// Creates a candidate, or returns `None` if there are no victims.
-    pub fn new(node: &'a NodeInfo, mut victims: Vec<Arc<PodInfo>>, broken_budgets: usize) -> Option<Self> {
+    pub fn new(node: &'a NodeInfo, mut victims: Vec<Arc<PodInfo>>, broken_budgets: usize) -> Self {
         victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
-        (!victims.is_empty()).then_some(Self { node, victims, broken_budgets })
+        Self { node, victims, broken_budgets }
     }
 
     /// Returns the key by which the candidate nodes for a preemption are compared. The node with the lowest key is preferred.
@@ -58,14 +56,18 @@ impl<'a> Candidate<'a> {
 
 /// Selects the fewest and least important pods whose eviction lets the pod fit on the node.
 pub fn select<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, node: &'a NodeInfo) -> Result<Candidate<'a>, Rejection> {
+    let no_victims = match cycle.pod.resize {
+        Some(_) => "No preemption victims found for pod resize",
+        None => "No preemption victims found for incoming pod",
+    };
     if !cycle.cluster.priorities.any_below(cycle.pod.priority) {
-        return Err(Rejection::unresolvable(NO_VICTIMS));
+        return Err(Rejection::unresolvable(no_victims));
     }
     let pods = node.pods.values();
     let below = pods.filter(|p| p.priority < cycle.pod.priority);
     let mut below: Vec<Arc<PodInfo>> = below.cloned().collect();
     if below.is_empty() {
-        return Err(Rejection::unresolvable(NO_VICTIMS));
+        return Err(Rejection::unresolvable(no_victims));
     }
     let mut trial = node.trial();
     for pod in &below {
@@ -91,10 +93,11 @@ pub fn select<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, node: &'a NodeInfo) -
     for pod in others {
         spare(pod);
     }
-    Candidate::new(node, victims, broken_budgets).ok_or_else(|| {
+    if victims.is_empty() && !extenders::may_add_victims(cycle) {
         let name = &node.name;
-        Rejection::unresolvable(format!("expected at least one victim pod on node \"{name}\""))
-    })
+        return Err(Rejection::unresolvable(format!("expected at least one victim pod on node \"{name}\"")));
+    }
+    Ok(Candidate::new(node, victims, broken_budgets))
 }
 
 /// Returns a sort key that puts the most important pod first: by priority, then by age. The name makes the order deterministic.

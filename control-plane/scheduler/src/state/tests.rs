@@ -42,6 +42,7 @@ fn schedule_with_full_message(state: &mut State, pod: Arc<PodInfo>) -> String {
     state.queue.add(pod, now);
     match state.decide(now).unwrap() {
         Decision::Bind { node, .. } => node,
+        Decision::ResizeFits(_) => unreachable!("no pod is resized"),
         Decision::Wait(_, failure) => failure.error.to_string(),
     }
 }

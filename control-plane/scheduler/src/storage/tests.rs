@@ -122,6 +122,7 @@ impl Scheduler {
         self.0.queue.add(pod.clone(), now);
         match self.0.decide(now).expect("a pod waits") {
             Decision::Bind { node, .. } => node,
+            Decision::ResizeFits(_) => unreachable!("no pod is resized"),
             Decision::Wait(_, failure) => failure.error.to_string(),
         }
     }

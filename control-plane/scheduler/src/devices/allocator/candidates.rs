@@ -7,16 +7,16 @@ use api_client::ObjectKey;
 use api_client::devices::{device_claim, tolerates};
 use cel::DeviceValue;
 use component_helpers::Quantity;
-use features::{Features, KubernetesVersion};
+use features::{Features, Gate, KubernetesVersion};
 use k8s_openapi::api::resource::v1::{
     CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceTaint,
     DeviceToleration, ResourceClaim,
 };
 
-use super::capacity::{Draw, draws};
+use super::capacity::{Draw, draws, provides};
 use super::{AllocationError, Steps};
 use crate::devices::Devices;
-use crate::devices::inventory::{Offer, Pool, PoolId, PoolState};
+use crate::devices::inventory::{Offer, Pool, PoolId, PoolState, can_skip_operations};
 use crate::devices::selectors::attribute_value;
 use crate::devices::usage::{DeviceUsage, amount};
 use crate::node_info::NodeInfo;
@@ -110,17 +110,18 @@ pub struct Alternative<'a> {
 pub struct Candidate<'a> {
     pub offer: Offer<'a>,
     pub capacities: Vec<Draw<&'a str>>,
-    /// The shared counters that the device would consume. Empty if it is already allocated, because its counters are consumed only once.
+    /// The shared counters that the device would consume. Empty with admin access, and if it is already allocated.
     pub counters: Vec<Draw<CounterId<'a>>>,
     pub constrained: Vec<Constrained<'a>>,
 }
 
-/// The value that a device has for the attribute that one of the claim's constraints names.
+/// The values that a device has for the attribute that one of the claim's constraints names.
 pub struct Constrained<'a> {
     /// The index of the constraint in the ResourceClaim's list of device constraints.
     pub constraint: usize,
     pub must_differ: bool,
-    pub value: DeviceValue<'a>,
+    /// The attribute's value, or the elements of its list.
+    pub values: Vec<DeviceValue<'a>>,
 }
 
 /// The result of checking whether a device can be allocated for a device request.
@@ -248,22 +249,27 @@ impl<'a> Candidates<'a> {
         {
             return Ok(Suits::No);
         }
-        let Some(capacities) = draws(&offer.pool.id.0, offer.device, wanted.capacity, usage, self.features) else {
+        let capacities = if wanted.admin_access {
+            provides(&offer.pool.id.0, offer.device, wanted.capacity, self.features).then(Vec::new)
+        } else {
+            draws(&offer.pool.id.0, offer.device, wanted.capacity, usage, self.features)
+        };
+        let Some(capacities) = capacities else {
             // A request for all devices must not leave out one that is large enough, but used up by others.
             let is_used_up = wanted.count.is_none()
                 && self.features.since(KubernetesVersion::V1_37)
                 && draws(&offer.pool.id.0, offer.device, wanted.capacity, None, self.features).is_some();
             return Ok(if is_used_up { Suits::Unavailable } else { Suits::No });
         };
-        let constrained = constrained(claim, wanted, offer);
-        let is_usable = !is_taken && wanted.tolerates(self.devices.inventory.taints(offer));
+        let constrained = constrained(claim, wanted, offer, self.features);
+        let is_usable = !is_taken
+            && wanted.tolerates(self.devices.inventory.taints(offer))
+            && (offer.skipped_operations().is_empty()
+                || self.features.enabled(Gate::DRAOptionalNodeOperations) && can_skip_operations(self.node));
         let Some(constrained) = constrained.filter(|_| is_usable) else {
             return Ok(Suits::Unavailable);
         };
-        let counters = match usage {
-            Some(_) => Vec::new(),
-            None => self.counters(offer),
-        };
+        let counters = if usage.is_some() || wanted.admin_access { Vec::new() } else { self.counters(offer) };
         if counters.iter().any(|draw| draw.amount > draw.available) {
             return Ok(Suits::Unavailable);
         }
@@ -328,9 +334,14 @@ fn consumption<'a>(pool: &'a Pool, device: &'a Device) -> impl Iterator<Item = (
     })
 }
 
-/// Returns the value that the offered device has for each attribute that a constraint of the claim names. Only the constraints that apply
+/// Returns the values that the offered device has for each attribute that a constraint of the claim names. Only the constraints that apply
 /// to the request `wanted` count. Returns `None` if the device lacks one of these attributes.
-fn constrained<'a>(claim: &ResourceClaim, wanted: &Wanted<'_>, offer: Offer<'a>) -> Option<Vec<Constrained<'a>>> {
+fn constrained<'a>(
+    claim: &ResourceClaim,
+    wanted: &Wanted<'_>,
+    offer: Offer<'a>,
+    features: Features,
+) -> Option<Vec<Constrained<'a>>> {
     let all = device_claim(claim).into_iter().flat_map(|d| d.constraints.iter().flatten());
     let own = all.enumerate().filter(|(_, c)| wanted.is_among(c.requests.as_deref()));
     let of = |(constraint, spec): (usize, &DeviceConstraint)| {
@@ -338,11 +349,17 @@ fn constrained<'a>(claim: &ResourceClaim, wanted: &Wanted<'_>, offer: Offer<'a>)
         let attributes = offer.device.attributes.as_ref()?;
         let short = || name.strip_prefix(offer.pool.id.0.as_str())?.strip_prefix('/');
         let attribute = attributes.get(name).or_else(|| attributes.get(short()?))?;
-        Some(Constrained {
-            constraint,
-            must_differ: spec.match_attribute.is_none(),
-            value: attribute_value(attribute)?,
-        })
+        let mut values = match attribute_value(attribute)? {
+            DeviceValue::List(values) => features.enabled(Gate::DRAListTypeAttributes).then_some(values)?,
+            value => vec![value],
+        };
+        for value in &mut values {
+            // Versions that differ only in their build are equal.
+            if let DeviceValue::Version(text) = value {
+                *text = text.split_once('+').map_or(*text, |(version, _)| version);
+            }
+        }
+        Some(Constrained { constraint, must_differ: spec.match_attribute.is_none(), values })
     };
     own.map(of).collect()
 }

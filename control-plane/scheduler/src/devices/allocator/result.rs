@@ -45,7 +45,7 @@ fn device(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
         consumed_capacity: Some(consumed).filter(|consumed| !consumed.is_empty()),
         binding_conditions: offer.device.binding_conditions.clone(),
         binding_failure_conditions: offer.device.binding_failure_conditions.clone(),
-        skip_node_operations: None,
+        skip_node_operations: unless_empty(offer.skipped_operations().to_vec()),
     }
 }
 

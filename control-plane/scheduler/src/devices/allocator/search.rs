@@ -14,7 +14,7 @@ pub struct Pick<'a> {
     pub claim: usize,
     pub alternative: &'a Alternative<'a>,
     pub candidate: &'a Candidate<'a>,
-    /// Whether this is the first time that the search has chosen this device. Only the first choice consumes the device's counters.
+    /// Whether this is the search's first choice of this device without admin access. Only that choice consumes the device's counters.
     is_first: bool,
 }
 
@@ -106,7 +106,8 @@ impl<'a> Search<'a> {
         let claim = self.requests[at].claim;
         for index in from..(alternative.candidates.len() + 1).saturating_sub(missing) {
             let candidate = &alternative.candidates[index];
-            let checks = 1 + candidate.counters.len() + candidate.constrained.len();
+            let values: usize = candidate.constrained.iter().map(|own| own.values.len()).sum();
+            let checks = 1 + candidate.counters.len() + values;
             self.steps.take(1 + self.picks.len() * checks / 4)?;
             let Some(pick) = self.pick(claim, alternative, candidate) else {
                 continue;
@@ -125,13 +126,11 @@ impl<'a> Search<'a> {
     fn pick(&self, claim: usize, alternative: &'a Alternative<'a>, candidate: &'a Candidate<'a>) -> Option<Pick<'a>> {
         let picks = || self.picks.iter();
         let same = || picks().filter(|pick| std::ptr::eq(pick.candidate.offer.device, candidate.offer.device));
-        let is_first = same().next().is_none();
+        let is_first = !alternative.wanted.admin_access && same().all(|pick| pick.alternative.wanted.admin_access);
         let is_free = if candidate.offer.is_shareable() {
             fit(&candidate.capacities, || same().flat_map(|pick| &pick.candidate.capacities))
-        } else if alternative.wanted.admin_access {
-            same().all(|pick| pick.claim != claim)
         } else {
-            is_first
+            (is_first || alternative.wanted.admin_access) && same().all(|pick| pick.claim != claim)
         };
         let consumers = || picks().filter(|pick| pick.is_first);
         let has_counters = || fit(&candidate.counters, || consumers().flat_map(|pick| &pick.candidate.counters));
@@ -139,8 +138,13 @@ impl<'a> Search<'a> {
             candidate.constrained.iter().all(|own| {
                 let of_claim = picks().filter(|pick| pick.claim == claim);
                 let others = of_claim.flat_map(|pick| &pick.candidate.constrained);
-                let mut others = others.filter(|other| other.constraint == own.constraint);
-                others.all(|other| (other.value != own.value) == own.must_differ)
+                let others = others.filter(|other| other.constraint == own.constraint);
+                let mut values = own.values.iter();
+                if own.must_differ {
+                    values.all(|value| others.clone().all(|other| !other.values.contains(value)))
+                } else {
+                    values.any(|value| others.clone().all(|other| other.values.contains(value)))
+                }
             })
         };
         let fits = is_free && (!is_first || has_counters()) && keeps_constraints();

@@ -54,7 +54,7 @@ async fn claim_for_all_devices_needs_a_complete_pool_and_either_only_free_device
     world.slice("s", part("d0", 2, 2));
     assert_eq!(world.ask(one_device()).await, NO_DEVICES);
     let outcome = world.ask(all.clone()).await;
-    assert!(outcome.ends_with("resource pool example.com/p is currently being updated"), "{outcome}");
+    assert!(outcome.contains("resource pool example.com/p is currently being updated"), "{outcome}");
     world.slice("t", part("d1", 2, 2));
     let admin = only(json!({"allocationMode": "All", "adminAccess": true}));
     assert_eq!(world.ask(admin.clone()).await, "a: r=d0 r=d1");
@@ -157,4 +157,100 @@ async fn device_taint_rule_taints_the_selected_devices_until_the_rule_is_deleted
     let events = rule_changed(&mut world.state.cluster, &Change::Deleted(object(rule)));
     assert_eq!(events, ClusterEvents::DEVICES);
     assert_eq!(world.ask(one_device()).await, "a: r=d0");
+}
+
+#[tokio::test]
+async fn incomplete_pool_on_one_node_leaves_the_other_nodes_to_a_claim_for_all_devices() {
+    let mut world = World::new();
+    world.slice("s", merged(on_numa(&[0]), json!({"pool": {"resourceSliceCount": 2}})));
+    world.slice("t", merged(on_numa(&[0]), json!({"nodeName": "b"})));
+    assert_eq!(world.ask(only(json!({"allocationMode": "All"}))).await, "b: r=d0");
+}
+
+#[tokio::test]
+async fn lists_match_if_all_have_a_common_element_and_are_distinct_if_no_two_have_one() {
+    let attributes = [
+        json!({"ints": [1, 2]}),
+        json!({"ints": [2, 3]}),
+        json!({"ints": [1, 3]}),
+        json!({"int": 2}),
+        json!({"ints": [4]}),
+    ];
+    let device = |(at, roots)| json!({"name": format!("d{at}"), "attributes": {"roots": roots}});
+    let devices: Vec<_> = attributes.iter().enumerate().map(device).collect();
+    let three = |constraint: &str| {
+        merged(only(json!({"count": 3})), json!({"constraints": [{constraint: "example.com/roots"}]}))
+    };
+    for (claim, expected) in [
+        (three("matchAttribute"), "a: r=d0 r=d1 r=d3"),
+        (three("distinctAttribute"), "a: r=d2 r=d3 r=d4"),
+        (only(selecting("device.attributes['example.com'].roots.includes(4)")), "a: r=d4"),
+    ] {
+        let mut world = World::new();
+        world.slice("s", json!({"devices": devices}));
+        assert_eq!(world.ask(claim).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn versions_match_whatever_their_builds() {
+    let mut world = World::new();
+    let devices =
+        ["a", "b"].map(|build| json!({"name": build, "attributes": {"v": {"version": format!("1.0.0+{build}")}}}));
+    world.slice("s", json!({"devices": devices}));
+    let same = merged(only(json!({"count": 2})), json!({"constraints": [{"matchAttribute": "example.com/v"}]}));
+    assert_eq!(world.ask(same).await, "a: r=a r=b");
+}
+
+#[tokio::test]
+async fn device_that_skips_node_operations_is_used_only_on_nodes_that_know_them() {
+    let mut world = World::new();
+    world.slice(
+        "s",
+        json!({"nodeName": null, "allNodes": true, "skipNodeOperations": ["*"], "devices": [{"name": "d0"}]}),
+    );
+    assert_eq!(world.ask(one_device()).await, NO_DEVICES);
+    let status = json!({"allocatable": {"pods": "9"}, "declaredFeatures": ["DRAOptionalNodeOperations"]});
+    world.state.cluster.set_node(object(json!({"metadata": {"name": "b"}, "status": status})));
+    assert_eq!(world.ask(one_device()).await, "b: r=d0");
+    assert_eq!(json!(allocation(&world.stored("c1")))["devices"]["results"][0]["skipNodeOperations"], json!(["*"]));
+    assert_eq!(world.schedule(pod("second", &["c1"], json!({}))).await, "b");
+}
+
+#[tokio::test]
+async fn admin_access_consumes_neither_devices_nor_capacity_nor_counters() {
+    let mut world = World::new();
+    let pool = json!({"name": "p", "resourceSliceCount": 2});
+    let counters = json!({"memory": {"value": "1"}});
+    world.slice("counters", json!({"pool": pool, "sharedCounters": [{"name": "card", "counters": counters}]}));
+    let devices = ["d0", "d1"]
+        .map(|name| json!({"name": name, "consumesCounters": [{"counterSet": "card", "counters": counters}]}));
+    world.slice("devices", json!({"pool": pool, "devices": devices}));
+    let admin = only(json!({"adminAccess": true, "count": 2}));
+    world.claim("admin", admin.clone());
+    world.claim("user", one_device());
+    assert_eq!(world.schedule(pod("both", &["admin", "user"], json!({}))).await, "a");
+    assert_eq!(world.ask(admin).await, "a: r=d0 r=d1");
+
+    let mut world = World::new();
+    world.slice(
+        "s",
+        json!({"devices": [{"name": "nic", "allowMultipleAllocations": true, "capacity": {"rate": {"value": "10"}}}]}),
+    );
+    assert_eq!(world.ask(one_device()).await, "a: r=nic");
+    let admin = |rate: &str| only(json!({"adminAccess": true, "capacity": {"requests": {"rate": rate}}}));
+    assert_eq!(world.ask(admin("10")).await, "a: r=nic");
+    assert_eq!(json!(allocation(&world.stored("c1")))["devices"]["results"][0].get("consumedCapacity"), None);
+    assert_eq!(world.ask(admin("11")).await, NO_DEVICES);
+}
+
+#[tokio::test]
+async fn pool_with_a_negative_counter_is_invalid() {
+    let mut world = World::new();
+    let (pool, counters) =
+        (json!({"name": "p", "resourceSliceCount": 2}), |value: &str| json!({"c": {"value": value}}));
+    world.slice("counters", json!({"pool": pool, "sharedCounters": [{"name": "card", "counters": counters("1")}]}));
+    let device = json!({"name": "d", "consumesCounters": [{"counterSet": "card", "counters": counters("-1")}]});
+    world.slice("devices", json!({"pool": pool, "devices": [device]}));
+    assert!(world.ask(one_device()).await.contains("1 invalid resource pools were encountered"));
 }
