@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::backend::{Backend, Call, User, Verb, WITHOUT_SPEC};
 use crate::read::read;
+use crate::unknown_fields;
 use crate::writes::Write;
 
 /// Any built-in kind with ordinary metadata.
@@ -149,10 +150,7 @@ impl Client {
 
     /// Replaces the object or a subresource, and does not parse the response.
     pub async fn replace<K: Kind>(&self, object: &K, subresource: &str) -> Result<Bytes, Status> {
-        let meta = object.metadata();
-        let name = meta.name.as_deref().unwrap_or_default();
-        let path = path::<K>(meta.namespace.as_deref(), name, subresource);
-        self.raw(Verb::Put, path, "application/json", encode::<K, K>(object)?).await
+        self.send_put::<K>(object.metadata(), subresource, "application/json", encode::<K, K>(object)?).await
     }
 
     /// Replaces the object's status with `status`, and returns the stored object. The request holds only the metadata and the status. It
@@ -164,10 +162,8 @@ impl Client {
     /// Replaces the object's status like [`Client::update_status`], and does not parse the response.
     pub async fn send_status<K: Kind>(&self, object: &K, status: &impl Serialize) -> Result<Bytes, Status> {
         let metadata = object.metadata();
-        let name = metadata.name.as_deref().unwrap_or_default();
-        let path = path::<K>(metadata.namespace.as_deref(), name, "status");
         let body = encode::<K, _>(&WithoutSpec { api_version: K::API_VERSION, kind: K::KIND, metadata, status })?;
-        self.raw(Verb::Put, path, WITHOUT_SPEC, body).await
+        self.send_put::<K>(metadata, "status", WITHOUT_SPEC, body).await
     }
 
     /// Patches an object or one of its subresources. `subresource` is empty for the object itself.
@@ -271,6 +267,24 @@ impl Client {
             write.count(response.is_ok());
         }
         response
+    }
+
+    /// Sends an update. If the kind can have fields that `K` does not know, the object is read first, and `body` gets them back.
+    async fn send_put<K: Kind>(
+        &self,
+        metadata: &ObjectMeta,
+        subresource: &str,
+        content_type: &'static str,
+        mut body: Bytes,
+    ) -> Result<Bytes, Status> {
+        let (namespace, name) = (metadata.namespace.as_deref(), metadata.name.as_deref().unwrap_or_default());
+        if unknown_fields::are_possible(K::KIND, subresource) {
+            let stored = self.raw(Verb::Get, path::<K>(namespace, name, ""), "application/json", Bytes::new()).await?;
+            let known = encode::<K, K>(&decode::<K>(&stored)?)?;
+            body =
+                unknown_fields::restored(&body, &known, &stored).map_err(|e| Status::internal_error(e.to_string()))?;
+        }
+        self.raw(Verb::Put, path::<K>(namespace, name, subresource), content_type, body).await
     }
 
     async fn put<K: Kind>(&self, object: &K, subresource: &str) -> Result<K, Status> {

@@ -27,6 +27,7 @@ mod queue;
 mod read;
 mod reader;
 pub mod storage;
+mod unknown_fields;
 mod writes;
 
 pub use admin_kind::AdminKind;
