@@ -167,11 +167,15 @@ impl Controller for DeploymentController {
             }
             return self.report(&rollout, Progress::Keep).await;
         }
-        match Strategy::of(&rollout.deployment) {
-            Strategy::Recreate => self.recreate(&mut rollout).await?,
-            Strategy::RollingUpdate => self.roll(&mut rollout).await?,
+        let (rolled, is_scaling) = match Strategy::of(&rollout.deployment) {
+            Strategy::Recreate => (self.recreate(&mut rollout).await, !plan::scale_all_down(&rollout.old).is_empty()),
+            Strategy::RollingUpdate => (self.roll(&mut rollout).await, false),
+        };
+        // A rollout that cannot scale its sets still reaches its deadline. A failed creation of the new set has its own report.
+        if rolled.as_ref().is_err_and(|error| error.is_routine() || rollout.new.is_none() && !is_scaling) {
+            return rolled;
         }
-        self.report(&rollout, Progress::Estimate).await
+        rolled.and(self.report(&rollout, Progress::Estimate).await)
     }
 }
 

@@ -45,10 +45,14 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         let covering = budgets_of(&selectors, pod.namespace(), pod.labels());
         if covering.len() > 1 && !pod.is_deleting() {
             // The eviction API rejects such a pod, so a drain would not end.
-            let mut names: Vec<_> = covering.iter().map(|budget| budget.name()).collect();
+            let mut names: Vec<_> = covering.iter().map(|budget| go_quote(budget.name())).collect();
             names.sort_unstable();
             let (namespace, name) = (go_quote(pod.namespace()), go_quote(pod.name()));
-            let message = format!("Pod {namespace}/{name} matches multiple PodDisruptionBudgets: {}", names.join(", "));
+            let message = format!(
+                "Pod {namespace}/{name} matches multiple PodDisruptionBudgets [{}]. Overlapping PDBs are unsupported for \
+                 eviction.",
+                names.join(" ")
+            );
             recorder.record(pod, EventType::Warning, "MultiplePodDisruptionBudgets", message);
         }
         // The loss of a healthy pod must stop evictions at once.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, is_already_exists, is_conflict, is_not_found};
 use dyn_async::dyn_async;
+use features::Gate;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use parking_lot::Mutex;
@@ -103,6 +104,7 @@ impl Controller for StatefulSetController {
             return Ok(());
         }
         let set = set.as_ref();
+        self.check_strategy(key, set)?;
         let retained = self.retain_claims(set).await;
         let (client, selector) = (&self.context.client, selector(set)?);
         let candidates = owned_and_orphans(&self.pods, set, &selector);
@@ -142,6 +144,18 @@ impl Controller for StatefulSetController {
 }
 
 impl StatefulSetController {
+    /// Fails for a set whose update strategy is switched off. Any other strategy could run two revisions side by side.
+    fn check_strategy(&self, key: &ObjectKey, set: &StatefulSet) -> Outcome {
+        if !plan::recreates(set) || self.context.options.features.enabled(Gate::StatefulSetRecreateStrategy) {
+            return Ok(());
+        }
+        let message = format!(
+            "statefulset {key} uses Recreate strategy but feature gate StatefulSetRecreateStrategy is disabled"
+        );
+        self.context.recorder.record_for(set, EventType::Warning, "UnknownStrategy", message.clone());
+        Err(Error::NotReady(message))
+    }
+
     /// Returns the StatefulSet's update revision, which is being rolled out, and its current revision, which the pods had before the
     /// rollout.
     async fn revisions(&self, set: &StatefulSet, history: &[Arc<ControllerRevision>]) -> Outcome<Revisions> {

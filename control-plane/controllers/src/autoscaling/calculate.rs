@@ -102,7 +102,7 @@ pub(super) fn by_average(
     target: i64,
 ) -> Result<(i32, Average), String> {
     let measure = |samples: &PodMetricsInfo| {
-        let value = total(samples.values().map(|f| f.value)) / i64::try_from(samples.len()).unwrap_or(1).max(1);
+        let value = average(samples.values().map(|f| f.value));
         Ok(Average { ratio: value as f64 / target as f64, utilization: 0, value })
     };
     propose(calculator, samples, is_cpu, &measure, &|_| target)
@@ -227,24 +227,29 @@ pub(super) fn total(values: impl IntoIterator<Item = i64>) -> i64 {
     values.into_iter().fold(0, i64::saturating_add)
 }
 
+fn average(values: impl ExactSizeIterator<Item = i64>) -> i64 {
+    let count = values.len().max(1) as i128;
+    i64::try_from(values.map(i128::from).sum::<i128>() / count).expect("an average lies between its values")
+}
+
 fn utilization(samples: &PodMetricsInfo, requests: &BTreeMap<&str, i64>, target: i32) -> Result<Average, String> {
     let known = samples.iter().filter_map(|(pod, sample)| {
         let request = requests.get(pod.as_str())?;
         Some((sample.value, *request))
     });
     let known: Vec<(i64, i64)> = known.collect();
-    let used = total(known.iter().map(|(used, _)| *used));
-    let requested = total(known.iter().map(|(_, request)| *request));
+    let used: i128 = known.iter().map(|(used, _)| i128::from(*used)).sum();
+    let requested: i128 = known.iter().map(|(_, request)| i128::from(*request)).sum();
     if requested == 0 {
         return Err("no metrics returned matched known pods".into());
     }
-    let percent = used.saturating_mul(100).saturating_div(requested);
+    let percent = used * 100 / requested;
     let furthest = if percent < 0 { i32::MIN } else { i32::MAX };
     let percent = i32::try_from(percent).unwrap_or(furthest);
     Ok(Average {
         ratio: f64::from(percent) / f64::from(target),
         utilization: percent,
-        value: used / i64::try_from(known.len()).unwrap_or(1),
+        value: average(known.iter().map(|(used, _)| *used)),
     })
 }
 

@@ -182,3 +182,10 @@ fn extreme_metric_values_do_not_overflow() {
         }
     }
 }
+
+#[test]
+fn utilization_is_exact_for_amounts_whose_sum_overflows() {
+    let requests = BTreeMap::from([("0", i64::MAX / 2), ("1", i64::MAX / 2)]);
+    let found = utilization(&samples(&[i64::MAX; 2]), &requests, 100).expect("an average");
+    assert_eq!((found.utilization, found.value), (200, i64::MAX));
+}

@@ -12,7 +12,8 @@ const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 /// Returns the ordinal in the pod's name, or `None` if the name does not have the form `SET-ORDINAL` for this StatefulSet.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let digits = pod.name().strip_prefix(set.name())?.strip_prefix('-')?;
-    digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
+    let is_canonical = digits.bytes().all(|b| b.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
+    is_canonical.then(|| digits.parse().ok()).flatten()
 }
 
 pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i32) -> Pod {
@@ -87,5 +88,15 @@ mod tests {
         assert!(!matches(&pod));
         label(&mut pod, 2);
         assert_eq!(pod, whole);
+    }
+
+    #[test]
+    fn pod_whose_ordinal_has_a_leading_zero_is_no_member() {
+        let set = json!({"metadata": {"name": "db"}, "spec": {"selector": {}, "template": {}}});
+        let set: StatefulSet = serde_json::from_value(set).expect("a stateful set");
+        for (name, expected) in [("db-0", Some(0)), ("db-10", Some(10)), ("db-01", None), ("db-00", None)] {
+            let pod = serde_json::from_value(json!({"metadata": {"name": name}})).expect("a pod");
+            assert_eq!(ordinal(&set, &pod), expected, "{name}");
+        }
     }
 }

@@ -2,14 +2,16 @@
 //!
 //! Ordered sets take one step at a time: a pod is created only when all pods before it are ready, and deleted only when all pods are ready.
 //! Parallel sets create and delete all at once. Updates proceed one by one (or by `maxUnavailable`) from the highest ordinal.
+//! With the strategy `Recreate`, all outdated pods go at once, and nothing else happens until they are gone.
 
 use std::sync::Arc;
 
 use features::{Features, Gate, KubernetesVersion};
 use k8s_openapi::api::apps::v1::{
-    ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetStatus,
+    ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetCondition, StatefulSetStatus,
 };
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::claims;
@@ -17,6 +19,8 @@ use super::identity::{self, ordinal};
 use crate::error::Outcome;
 use crate::support::history::REVISION_HASH;
 use crate::support::{BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value};
+
+const PROGRESSING: &str = "Progressing";
 
 /// A StatefulSet's two ControllerRevisions: the current one, which its pods had before the update, and the update revision, which they are
 /// being updated to.
@@ -50,11 +54,15 @@ fn is_parallel(set: &StatefulSet) -> bool {
     set.spec.pod_management_policy.as_deref() == Some("Parallel")
 }
 
-/// Returns the set's rolling update settings, or `None` with the OnDelete strategy.
+pub(super) fn recreates(set: &StatefulSet) -> bool {
+    set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
+}
+
+/// Returns the set's rolling update settings, or `None` with another strategy.
 fn rolling(set: &StatefulSet) -> Option<RollingUpdateStatefulSetStrategy> {
     let strategy = set.spec.update_strategy.clone().unwrap_or_default();
     match strategy.type_.as_deref() {
-        Some("OnDelete") => None,
+        Some("OnDelete" | "Recreate") => None,
         _ => Some(strategy.rolling_update.unwrap_or_default()),
     }
 }
@@ -100,6 +108,10 @@ pub(super) fn plan(
     now: Timestamp,
     features: Features,
 ) -> Outcome<Vec<Action>> {
+    let outdated = pods.iter().filter(|pod| revision(pod) != revisions.update.name());
+    if recreates(set) && outdated.clone().next().is_some() {
+        return Ok(outdated.filter(|pod| !pod.is_deleting()).cloned().map(Action::Delete).collect());
+    }
     let (first, wanted) = (first_ordinal(set), replicas(set));
     let range = first..first.saturating_add(wanted);
     // The work follows the pods that exist, not the number that is asked for. Further ordinals come in later rounds.
@@ -126,9 +138,10 @@ pub(super) fn plan(
         let partition = usize::try_from(strategy.partition.unwrap_or(0)).unwrap_or(0);
         let update = revisions.update.name();
         if features.enabled(Gate::MaxUnavailableStatefulSet) {
+            let spared = strategy.partition.filter(|_| features.since(KubernetesVersion::V1_38)).unwrap_or(0);
             let allowed = match &strategy.max_unavailable {
                 None => 1,
-                Some(value) => scaled_value(value, wanted, false)?.max(1),
+                Some(value) => scaled_value(value, wanted.saturating_sub(spared).max(0), false)?.max(1),
             };
             planner.update_within(&members, partition, update, usize::try_from(allowed).unwrap_or(1));
         } else {
@@ -217,12 +230,13 @@ impl Planner<'_> {
     }
 
     /// Deletes the StatefulSet's pods that are not at the revision `update`, from the highest ordinal down to `partition`, as long as at
-    /// most `max_unavailable` of its pods are unavailable. Outdated pods that are not ready are deleted first and regardless of
+    /// most `max_unavailable` of those pods are unavailable. Outdated pods that are not ready are deleted first and regardless of
     /// that limit, so that the StatefulSet can move off a broken revision. A pod that only waits for `minReadySeconds` already serves.
     fn update_within(&mut self, members: &[Option<Arc<Pod>>], partition: usize, update: &str, max_unavailable: usize) {
+        let members = members.get(partition..).unwrap_or_default();
         let available = members.iter().flatten().filter(|pod| self.available(pod)).count();
         let allowed = max_unavailable.saturating_sub(members.len() - available);
-        let outdated = members.iter().skip(partition).rev().flatten();
+        let outdated = members.iter().rev().flatten();
         let outdated = outdated.filter(|pod| revision(pod) != update && !pod.is_deleting() && !is_terminal(pod));
         let (working, broken): (Vec<_>, Vec<_>) = outdated.cloned().partition(|pod| is_ready(pod));
         let deleted = broken.into_iter().chain(working.into_iter().take(allowed));
@@ -268,7 +282,21 @@ pub(super) fn status(
     if done {
         current_count = updated;
     }
-    let former = set.status.clone().unwrap_or_default();
+    let mut former = set.status.clone().unwrap_or_default();
+    if recreates(set) && !set.is_deleting() {
+        let progress = if pods.iter().any(|pod| revision(pod) != update) {
+            Some(("True", "RecreateInProgress", "Deleting old revision pods"))
+        } else if done {
+            let has_begun = current != update
+                || former.conditions.iter().flatten().any(|c| c.type_.as_deref() == Some(PROGRESSING));
+            has_begun.then_some(("False", "RecreateCompleted", "All pods recreated successfully"))
+        } else {
+            (current != update).then_some(("True", "RecreateInProgress", "Waiting for new-revision pods to be created"))
+        };
+        if let Some(progress) = progress {
+            set_progressing(former.conditions.get_or_insert_default(), progress, now);
+        }
+    }
     StatefulSetStatus {
         observed_generation: Some(set.generation()),
         replicas: all,
@@ -282,6 +310,28 @@ pub(super) fn status(
         collision_count: Some(former.collision_count.unwrap_or(0)),
         conditions: former.conditions,
     }
+}
+
+/// Sets the status, the reason and the message of the condition `Progressing`. Its time changes only with the status.
+fn set_progressing(
+    conditions: &mut Vec<StatefulSetCondition>,
+    (status, reason, message): (&str, &str, &str),
+    now: Timestamp,
+) {
+    let mut new = StatefulSetCondition {
+        type_: Some(PROGRESSING.into()),
+        status: Some(status.into()),
+        reason: Some(reason.into()),
+        message: Some(message.into()),
+        last_transition_time: Some(Time(now)),
+    };
+    let Some(old) = conditions.iter_mut().find(|condition| condition.type_.as_deref() == Some(PROGRESSING)) else {
+        return conditions.push(new);
+    };
+    if old.status == new.status {
+        new.last_transition_time = old.last_transition_time.take();
+    }
+    *old = new;
 }
 
 #[cfg(test)]
@@ -486,5 +536,47 @@ mod tests {
         assert!(follows("Parallel", "2:old:ready"));
         assert!(!follows("Parallel", "1:old:ready"));
         assert!(!follows("OrderedReady", "2:old:ready"));
+    }
+
+    #[test]
+    fn pods_below_the_partition_count_neither_against_max_unavailable_nor_for_its_percentage() {
+        let pods = ["0:old:unready", "1:old:ready", "2:old:ready", "3:old:ready"];
+        check(&set(4, "Parallel", json!({"partition": 2})), &pods, "-3");
+        let half = set(4, "Parallel", json!({"partition": 2, "maxUnavailable": "50%"}));
+        check(&half, &pods, "-3");
+        check_with(Features::of(KubernetesVersion::V1_37), &half, &pods, "-3 -2");
+    }
+
+    #[test]
+    fn recreate_deletes_all_old_pods_and_waits_for_them_before_it_creates_any() {
+        const DELETING: &str = "True RecreateInProgress Deleting old revision pods";
+        const CREATING: &str = "True RecreateInProgress Waiting for new-revision pods to be created";
+        let table: [(&str, &[&str], &str, &str); 6] = [
+            ("OrderedReady", &["0:old:unready", "1:old:ready", "2:old:ready"], "-0 -1 -2", DELETING),
+            ("Parallel", &["1:old:deleting"], "", DELETING),
+            ("OrderedReady", &[], "+0new", CREATING),
+            ("Parallel", &[], "+0new +1new", CREATING),
+            ("OrderedReady", &["0:new:unready"], "", CREATING),
+            (
+                "Parallel",
+                &["0:new:ready", "1:new:ready"],
+                "",
+                "False RecreateCompleted All pods recreated successfully",
+            ),
+        ];
+        for (policy, pods, actions, progress) in table {
+            let mut set = set(2, policy, json!(null));
+            set.spec.update_strategy.get_or_insert_default().type_ = Some("Recreate".into());
+            check(&set, pods, actions);
+            let pods = Vec::from_iter(pods.iter().map(|text| pod(text)));
+            set.status = Some(status(&set, &pods, &revisions(), Timestamp::UNIX_EPOCH, Features::NEWEST));
+            let found = &json!(set.status)["conditions"][0];
+            assert_eq!(
+                ["status", "reason", "message"].map(|field| found[field].as_str().expect("set")).join(" "),
+                progress
+            );
+            let later = status(&set, &pods, &revisions(), Timestamp::MAX, Features::NEWEST);
+            assert_eq!(Some(later), set.status, "nothing new is to be written");
+        }
     }
 }

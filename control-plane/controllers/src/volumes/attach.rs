@@ -19,6 +19,7 @@ use api_client::{Change, DeleteOptions, ObjectKey, Patch, is_already_exists, is_
 use component_metrics::Component::ControllerManager;
 use component_metrics::CounterVec;
 use dyn_async::dyn_async;
+use features::KubernetesVersion;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -105,6 +106,7 @@ impl AttachDetach {
             now: self.context.now(),
             exists: known.is_some(),
             force_detach_on_timeout: self.context.options.node_lifecycle.force_detach_on_timeout,
+            deletion_unmounts: self.context.options.features.since(KubernetesVersion::V1_38),
             node: known.or_else(|| self.gone.lock().get(node).cloned()),
             needed: self.objects.needed_on(node),
             unresolved: self.objects.unresolved_on(node),

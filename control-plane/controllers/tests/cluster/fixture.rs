@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use api_client::{Call, Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, Verb, is_not_found};
-use api_server::{ApiServer, Security};
+use api_server::{ApiServer, MemoryStore, Security};
 use auth::LegacyToken;
 use bytes::Bytes;
 use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
@@ -37,13 +37,14 @@ pub struct Cluster {
     pub nodes: Nodes,
     pub scheduler_health: Health,
     server: ApiServer,
+    store: Arc<MemoryStore>,
     /// The backend of the scheduler and the controllers.
     faulty: Arc<Faulty>,
     options: Options,
     /// Ends the current term of the scheduler and the controllers.
     shutdown: CancellationToken,
     leader: Vec<JoinHandle<()>>,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 struct HealthyMaster;
@@ -110,15 +111,28 @@ impl Cluster {
 
     async fn start_control_plane(change: impl FnOnce(&mut Options)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
+        let mut options = options(&server::pki(directory.path()), directory.path());
+        change(&mut options);
+        Self::start_on(Arc::default(), directory, options).await
+    }
+
+    /// Starts the whole control plane again on the same objects, with other features. Its nodes no longer renew their Leases.
+    pub async fn restart_with(mut self, features: Features) -> Self {
+        let directory = std::mem::replace(&mut self.directory, tempfile::tempdir().expect("a directory"));
+        let (store, options) = (self.store.clone(), Options { features, ..self.options.clone() });
+        self.stop().await;
+        Self::start_on(store, directory, options).await
+    }
+
+    async fn start_on(store: Arc<MemoryStore>, directory: tempfile::TempDir, options: Options) -> Self {
         let pki = server::pki(directory.path());
         let mut config = server::config(&pki);
+        config.settings.features = options.features;
         let secure = config.security;
         config.security = Box::new(|inside| Security { authenticator: Arc::new(api::AlwaysAdmin), ..secure(inside) });
         config.listen = Some(([127, 0, 0, 1], 0).into());
         config.extensions = vec![History::new(JOURNAL_LIMITS, HealthyMaster)];
-        let (server, client) = server::start(config, &pki).await;
-        let mut options = options(&pki, directory.path());
-        change(&mut options);
+        let (server, client) = server::start(config, &pki, store.clone()).await;
         let faulty = Faulty::new(server.backend(), &[]);
         let mut cluster = Self {
             nodes: Nodes::start(client.clone()),
@@ -126,11 +140,12 @@ impl Cluster {
             client,
             recorded: Recorded::new(faulty.clone()),
             server,
+            store,
             faulty,
             options,
             shutdown: CancellationToken::new(),
             leader: Vec::new(),
-            _directory: directory,
+            directory,
         };
         cluster.change_leader().await;
         cluster
@@ -150,7 +165,7 @@ impl Cluster {
             Default::default(),
             None,
             progress,
-            Features::NEWEST,
+            self.options.features,
             self.shutdown.clone(),
         );
         let controllers =

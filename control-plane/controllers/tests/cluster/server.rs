@@ -58,8 +58,8 @@ pub fn config(pki: &Pki) -> Config {
 }
 
 /// Starts a server with the objects that every cluster has, and returns it with the administrator's client.
-pub async fn start(config: Config, pki: &Pki) -> (ApiServer, Client) {
-    let server = ApiServer::start(config, Arc::new(MemoryStore::default())).await.expect("an API server");
+pub async fn start(config: Config, pki: &Pki, store: Arc<MemoryStore>) -> (ApiServer, Client) {
+    let server = ApiServer::start(config, store).await.expect("an API server");
     let client = Client::new(server.backend(), superuser());
     server.ensure_default_roles().await.expect("roles");
     api_server::ensure_security_objects(&client, &*server.reader(), pki, Some(URL)).await.expect("first objects");

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use api_client::Verb;
+use features::{Features, Gate};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -225,4 +227,47 @@ async fn claims_outlast_a_retaining_stateful_set_after_its_changes_in_any_order(
     after.retain(|claim| claim.metadata.deletion_timestamp.is_none());
     assert_eq!(names(&after), before, "{sets:?}");
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn recreated_stateful_set_has_no_new_pod_while_an_old_one_exists() {
+    let cluster = Cluster::start().await;
+    let api = cluster.api();
+    let spec = json!({"replicas": 2, "podManagementPolicy": "Parallel", "updateStrategy": {"type": "Recreate"}});
+    api.create("statefulsets", workload(spec)).await.expect("created");
+    running(&cluster, 2, "one").await;
+    api.merge("pods/w-1", json!({"metadata": {"finalizers": ["example.com/slow"]}})).await.expect("held");
+    api.merge("statefulsets/w", json!({"spec": {"template": template("w", "two")}})).await.expect("changed");
+    api.eventually_gone("pods/w-0").await;
+    skip(Duration::from_secs(30)).await;
+    assert_eq!(names(&cluster.list::<Pod>("default").await), ["w-1"]);
+    api.merge("pods/w-1", json!({"metadata": {"finalizers": null}})).await.expect("released");
+    running(&cluster, 2, "two").await;
+    api.eventually("statefulsets/w", |set| set["status"]["conditions"][0]["reason"] == "RecreateCompleted").await;
+
+    let cluster = cluster.restart_with(Features::NEWEST.with(Gate::StatefulSetRecreateStrategy, false)).await;
+    let warns =
+        |events: &Value| events["items"].as_array().into_iter().flatten().any(|e| e["reason"] == "UnknownStrategy");
+    cluster.api().eventually("events", warns).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn deployment_that_cannot_scale_down_still_reports_its_status() {
+    // A deadline runs only once the new ReplicaSet exists.
+    for (strategy, expected) in
+        [("RollingUpdate", "ProgressDeadlineExceeded"), ("Recreate", r#""observedGeneration":2"#)]
+    {
+        let cluster = Cluster::start().await;
+        let api = cluster.api();
+        let spec = json!({"progressDeadlineSeconds": 5, "strategy": {"type": strategy}});
+        api.create("deployments", workload(spec)).await.expect("created");
+        api.eventually("deployments/w", |now| now["status"]["availableReplicas"] == 1).await;
+        let old = api.list("replicasets").await.expect("a list").remove(0);
+        let path = format!("/replicasets/{}", old["metadata"]["name"].as_str().expect("a name"));
+        let _fault = cluster.reject("Forbidden", 403, move |call| call.verb == Verb::Put && call.path.ends_with(&path));
+        api.merge("deployments/w", json!({"spec": {"template": template("w", "two")}})).await.expect("changed");
+        api.eventually("deployments/w", |now| now["status"].to_string().contains(expected)).await;
+        cluster.stop().await;
+    }
 }

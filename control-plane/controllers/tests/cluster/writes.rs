@@ -1,13 +1,17 @@
 //! Tests that controllers write through the same verbs and subresources as upstream's, so that policies, webhooks and audit rules see the
-//! same requests. Every test in this test binary fails if a controller makes a write that is not listed in `UPSTREAM`.
+//! same requests. Every test in this test binary fails if a controller makes a write that is not listed in `UPSTREAM`. No write
+//! may drop a field that is newer than the Rust types.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::Context;
 use api_client::{Backend, Call, Verb, WatchStream};
 use api_machinery::Status;
 use bytes::Bytes;
 use dyn_async::dyn_async;
+use features::{Features, Gate};
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
@@ -17,7 +21,7 @@ use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::fixture::Cluster;
+use crate::fixture::{Api, Cluster, skip, until};
 use crate::{selector, template};
 
 /// The writes that upstream's controllers make. Each line has a controller's identity, the verbs and the resources. The list is taken from
@@ -261,5 +265,105 @@ async fn feature_gated_controllers_make_the_same_writes_as_upstream_with_their_o
     let succeeded = |all: &[StorageVersionMigration]| has(json!(all), "Succeeded");
     cluster.eventually_list("", succeeded).await;
     cluster.eventually_count::<ClusterTrustBundle>("", 1).await;
+    cluster.stop().await;
+}
+
+/// Stores objects with fields that the Rust types lack. Returns each object's path with the JSON pointer of such a field.
+async fn store_newer_fields(api: &Api) -> Vec<(String, String)> {
+    const IN_POD: &str = "/spec/containers/0/hostCgroupNamespace";
+    let mut fields = Vec::new();
+    let mut store = async |kind: &str, name: &str, mut object: Value, status: Value, pointers: &[&str]| {
+        object["metadata"]["name"] = name.into();
+        api.create(kind, object).await.expect("created");
+        if !status.is_null() {
+            api.merge(&format!("{kind}/{name}/status"), json!({"status": status})).await.expect("a status");
+        }
+        fields.extend(pointers.iter().map(|pointer| (format!("{kind}/{name}"), (*pointer).to_owned())));
+    };
+    let newer = |app: &str| {
+        let mut pod = template(app, "one");
+        pod["spec"]["containers"][0]["hostCgroupNamespace"] = false.into();
+        pod
+    };
+    let handlers = json!({"runtimeHandlers": [{"name": "runc", "features": {"cgroupNamespaces": true}}]});
+    store("nodes", "n", json!({}), handlers, &["/status/runtimeHandlers/0/features/cgroupNamespaces"]).await;
+    let mut pod = newer("statefulsets");
+    pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+    let volumes = json!({"volumeStatuses": [{"name": "v"}]});
+    store("pods", "w-0", pod, volumes, &[IN_POD, "/status/volumeStatuses"]).await;
+    let in_template = format!("/spec/template{IN_POD}");
+    for kind in ["replicasets", "deployments", "daemonsets", "statefulsets", "replicationcontrollers", "jobs"] {
+        let mut spec = json!({"selector": selector(kind), "template": newer(kind)});
+        let own = match kind {
+            // The Deployment adopts it.
+            "replicasets" => json!({"selector": selector("deployments"), "template": newer("deployments")}),
+            "statefulsets" => json!({"podManagementPolicy": "Parallel", "updateStrategy": {"type": "OnDelete"}}),
+            "replicationcontrollers" => json!({"selector": null}),
+            "jobs" => json!({"selector": null, "template": {"spec": {"restartPolicy": "Never"}}}),
+            _ => json!({}),
+        };
+        json_patch::merge(&mut spec, &own);
+        let object = json!({"metadata": spec["template"]["metadata"], "spec": spec});
+        store(kind, "w", object, Value::Null, &[&in_template]).await;
+    }
+    let mut job = json!({"spec": {"template": newer("cronjobs")}});
+    job["spec"]["template"]["spec"]["restartPolicy"] = "Never".into();
+    let cron = json!({"spec": {"schedule": "* * * * *", "jobTemplate": job}});
+    store("cronjobs", "c", cron, Value::Null, &[&format!("/spec/jobTemplate{in_template}")]).await;
+    let claim = json!({"spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}}});
+    let result = json!({"request": "r", "driver": "example.com", "pool": "p", "device": "d",
+        "consumedCounters": [{"counterSet": "s", "counters": {"c": "1"}}]});
+    let allocated = json!({"allocation": {"devices": {"results": [result]}}});
+    store("resourceclaims", "c", claim, allocated, &["/status/allocation/devices/results/0/consumedCounters"]).await;
+    let rule = json!({"spec": {"deviceSelector": {"all": true}, "taint": {"key": "k", "effect": "None"}}});
+    store("devicetaintrules", "r", rule, Value::Null, &["/spec/deviceSelector/all"]).await;
+    fields
+}
+
+#[tokio::test]
+async fn no_controller_drops_a_field_that_its_types_do_not_know() {
+    let gates = [Gate::CgroupNamespacesSupport, Gate::CSIVolumeHealth, Gate::DRASharedConsumableCapacity];
+    let alpha = gates.into_iter().fold(Features::NEWEST, |features, gate| features.with(gate, true));
+    let cluster = Cluster::without_nodes().await.restart_with(alpha).await;
+    let fields = store_newer_fields(&cluster.api()).await;
+    let cluster = cluster.restart_with(Features::NEWEST).await;
+    let api = cluster.api();
+
+    let stale = json!({"type": "DisruptionTarget", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    let mut user = template("user", "one");
+    json_patch::merge(
+        &mut user,
+        &json!({"metadata": {"name": "user"}, "spec": {"nodeName": "n",
+        "resourceClaims": [{"name": "c", "resourceClaimName": "c"}]}}),
+    );
+    api.create("pods", user).await.expect("created");
+    let scaled = json!({"spec": {"replicas": 2}});
+    for (target, patch) in [
+        (
+            "deployments/w",
+            json!({"metadata": {"annotations": {"deprecated.deployment.rollback.to": "9"}}, "spec": scaled["spec"]}),
+        ),
+        ("statefulsets/w", scaled.clone()),
+        ("replicationcontrollers/w", scaled),
+        ("daemonsets/w", json!({"spec": {"minReadySeconds": 1}})),
+        ("jobs/w", json!({"spec": {"suspend": true}})),
+        ("pods/w-0", json!({"metadata": {"labels": {"statefulset.kubernetes.io/pod-name": null}}})),
+        ("pods/w-0/status", json!({"status": {"conditions": [stale]}})),
+        ("devicetaintrules/r", json!({"spec": {"taint": {"effect": "NoSchedule"}}})),
+    ] {
+        api.merge(target, patch).await.expect("changed");
+    }
+    // The node falls silent, and the CronJob is due.
+    skip(Duration::from_secs(90)).await;
+    let has_written = |part: &str| cluster.recorded.writes.lock().iter().any(|write| write.ends_with(part));
+    let kinds = "cronjobs daemonsets deployments jobs nodes pods replicasets replicationcontrollers resourceclaims statefulsets";
+    let statuses = kinds.split(' ').map(|kind| format!("update {kind}/status"));
+    let others = ["update deployments", "update replicasets", "update pods", "patch devicetaintrules/status"];
+    for write in statuses.chain(others.map(str::to_owned)) {
+        until(&write, async || has_written(&write).then_some(()).context("not written")).await;
+    }
+    for (target, pointer) in fields {
+        assert!(api.get(&target).await.expect("it exists").pointer(&pointer).is_some(), "{target} lost {pointer}");
+    }
     cluster.stop().await;
 }

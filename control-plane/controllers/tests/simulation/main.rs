@@ -37,7 +37,7 @@ fn simulate(seed: u64, pki: &pki::Pki) {
     libc_seam::set_epoch(EPOCH.as_nanos() as u64);
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     // The start waits for other threads. The clock stands still meanwhile, so their speed does not matter.
-    let (server, _) = runtime.block_on(server::start(server::config(pki), pki));
+    let (server, _) = runtime.block_on(server::start(server::config(pki), pki, Default::default()));
     libc_seam::run(&runtime, 0, 0);
     let user = runtime.spawn(user::play(seed, server.backend()));
     while !user.is_finished() {

@@ -46,6 +46,8 @@ pub(super) struct NodeState {
     pub(super) exists: bool,
     /// Whether a volume is force-detached from this node once the node is not ready and [`MAX_WAIT_FOR_UNMOUNT`] has passed.
     pub(super) force_detach_on_timeout: bool,
+    /// Whether the deletion of a Node counts as the unmounting of all its volumes, as it does from Kubernetes 1.38 on.
+    pub(super) deletion_unmounts: bool,
     /// The volumes that the node's pods need, by the names of their attachments.
     pub(super) needed: BTreeMap<String, DesiredVolume>,
     /// The UIDs of the node's pods that use a PersistentVolumeClaim for which no CSI volume is found, for example because it was deleted.
@@ -241,7 +243,8 @@ impl Plan {
             let by_force = is_off || (times_out && view.now >= end);
             // Nobody knows what a node has mounted that was never heard of.
             let is_mounted = mounted.as_ref().is_none_or(|all| all.contains_key(name));
-            if !is_mounted || by_force {
+            let is_gone = is_idle && !view.exists && view.deletion_unmounts;
+            if !is_mounted || is_gone || by_force {
                 self.detach.push(Detach { attachment: attachment.clone(), by_force });
                 continue;
             }

@@ -46,6 +46,7 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
         now: NOW.parse().expect("a time"),
         exists: node.is_some(),
         force_detach_on_timeout: true,
+        deletion_unmounts: false,
         node,
         needed: needed.into_iter().collect(),
         unresolved: HashSet::new(),
@@ -239,4 +240,16 @@ fn without_force_detach_on_timeout_a_lost_node_keeps_its_mounted_volume() {
     plan(&view, &mut memory);
     view.now += SignedDuration::from_mins(60);
     assert_eq!(recorded(&view, &mut memory), "report");
+}
+
+#[test]
+fn from_kubernetes_1_38_on_a_deleted_node_loses_a_volume_as_soon_as_no_pod_needs_it() {
+    for (exists, is_needed, expected) in [(false, false, true), (false, true, false), (true, false, false)] {
+        let view = NodeState {
+            exists,
+            deletion_unmounts: true,
+            ..view(node("True", true, true), is_needed, Some(attached()))
+        };
+        assert_eq!(!plan(&view, &mut ReconcilerState::default()).detach.is_empty(), expected, "{exists} {is_needed}");
+    }
 }
