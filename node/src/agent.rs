@@ -160,7 +160,7 @@ impl Agent {
         let own_driver = || Driver::for_own_runtime(&config.data_dir, config.kubelet.cgroup_driver);
         let runtime = Runtime::new(&config, own_driver)?;
         let cri = runtime.cri.clone();
-        let devices = Devices::load(&config.data_dir, &machine.boot_id, client.clone(), cri);
+        let devices = Devices::load(&config.data_dir, &machine.boot_id, client.clone(), cri, config.features);
         let store = node_offline::Store::default();
         let node = registrar.seen.subscribe();
         let agent = Agent {

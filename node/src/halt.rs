@@ -127,9 +127,8 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
         }
     }
     for (_, task) in entries(agent.join(TASKS)) {
-        let address = std::fs::read_to_string(task.join("address")).unwrap_or_default();
         // Several containers share a shim's socket.
-        let _ = std::fs::remove_file(address.trim_start_matches("unix://"));
+        let _ = node_runtime::containerd::shim_socket(&task).map(std::fs::remove_file);
     }
     // Only empty ones go.
     for folder in [logs::LINKS, logs::LOG_ROOT, BY_CONTAINER[1], "/var/lib/cni"] {

@@ -54,7 +54,7 @@ pub use enroll::{
 };
 pub use halt::{halt, has_running_runtime, wipe};
 pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};
-pub use node::{NETWORK_CHECKS, RUNTIME_CHECKS};
+pub use node::{NETWORK_CHECKS, RUNTIME_CHECKS, declared_features};
 pub use node_io::find_program;
 pub use node_key::NodeKey;
 pub use node_network::{

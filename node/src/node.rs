@@ -17,3 +17,4 @@ pub(crate) use heartbeat::Heartbeat;
 pub(crate) use lease::LeaseHolder;
 pub use readiness::{NETWORK_CHECKS, RUNTIME_CHECKS};
 pub(crate) use registration::Registrar;
+pub use status::declared_features;

@@ -83,16 +83,15 @@ impl Syntax {
                 None => json!({"key": pair, "effect": effect}),
             }
         };
-        let map = |sign: char| {
-            let all = pairs(text, sign).map(|(key, value)| (key, value.unwrap_or_default()));
-            all.collect::<Value>()
-        };
+        let map =
+            |sign: char| pairs(text, sign).map(|(key, value)| (key, value.unwrap_or_default())).collect::<Value>();
         match self {
             Self::Text | Self::Path | Self::Duration | Self::Any => text.into(),
             Self::Number if text.contains('.') => json!(text.parse::<f64>().ok()),
             Self::Number => number(text),
             Self::Switch => (text == "true").into(),
             Self::List => items(text).collect(),
+            Self::Pairs('=') => pairs_with_commas(text).into_iter().collect(),
             Self::Pairs(sign) => map(sign),
             Self::Labels => map('='),
             Self::Taints => items(text).map(taint).collect(),
@@ -127,6 +126,18 @@ pub(super) fn pairs(text: &str, sign: char) -> impl Iterator<Item = (&str, Optio
         Some((key, value)) => (key.trim(), Some(value.trim())),
         None => (item, None),
     })
+}
+
+/// Splits a list of `KEY=VALUE` whose values may have commas: an item without `=` continues the value before it.
+pub(super) fn pairs_with_commas(text: &str) -> Vec<(String, String)> {
+    let mut all: Vec<(String, String)> = Vec::new();
+    for (key, value) in pairs(text, '=') {
+        match (value, all.last_mut()) {
+            (None, Some((_, earlier))) => earlier.extend([",", key]),
+            _ => all.push((key.into(), value.unwrap_or_default().into())),
+        }
+    }
+    all
 }
 
 /// Merges two lists of pairs. A pair in `later` replaces an earlier pair with the same key.

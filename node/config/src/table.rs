@@ -9,7 +9,7 @@ use super::Syntax::{Labels, List, Number, Pairs, Path, Priorities, Switch, Taint
 use super::values::{
     add_labels, add_taints, choice, choice_text, cpus, duration, duration_text, enforced, factor, grace_periods,
     interval, joined, limit, limit_text, number, optional, pairs_text, parsed, path, path_text, plain, policy_options,
-    policy_options_text, priorities, readable_file, reserved, size, size_text, some_text, switch,
+    policy_options_text, priorities, readable_file, reserved, size, size_text, some_text, switch, sysctls,
 };
 use super::{Access, Effect, OwnFlag, Row, Syntax};
 
@@ -106,6 +106,8 @@ const PODS: &[Row] = &[
     row(same("allowedUnsafeSysctls", "allowed-unsafe-sysctls"), List, "NAMES", at!(allowed_unsafe_sysctls, |t| Ok((t.to_owned(), parsed(t)?)), |v| v.0.clone()),
         "Comma-separated unsafe sysctls that pods may set; a pattern such as `net.core.*` allows all with that prefix. Some affect \
          more than the pod that sets them: taint the node"),
+    row(["defaultPodSysctls", "", "default-pod-sysctls"], Pairs('='), "SYSCTLS", at!(config.default_pod_sysctls, sysctls, |v| pairs_text(&v.0)),
+        "Sysctls of new pods that do not set them, e.g. net.core.somaxconn=8192; needs Kubernetes 1.38"),
     row(same("containerLogMaxSize", "container-log-max-size"), Text, "SIZE", at!(config.container_log_max_size, size, size_text),
         "Size at which a container's log is rotated"),
     row(same("containerLogMaxFiles", "container-log-max-files"), Number, "NUMBER", at!(config.container_log_max_files, |t| number(t, 2..=100_000), plain),
@@ -117,7 +119,7 @@ const PODS: &[Row] = &[
 #[rustfmt::skip]
 const RESOURCES: &[Row] = &[
     row(same("systemReserved", "system-reserved"), Pairs('='), "RESOURCES", at!(config.system_reserved, reserved, |v| pairs_text(&v.0)),
-        "Held back from pods for the system, e.g. cpu=200m,memory=256Mi,ephemeral-storage=1Gi,pid=1000"),
+        "Held back from pods for the system, e.g. cpu=200m,memory=256Mi,ephemeral-storage=1Gi,pid=1000,hugepages-2Mi=64Mi"),
     row(same("kubeReserved", "kube-reserved"), Pairs('='), "RESOURCES", at!(config.kube_reserved, reserved, |v| pairs_text(&v.0)),
         "Held back from pods for Xebec and the container runtime, in the same form"),
     row(same("enforceNodeAllocatable", "enforce-node-allocatable"), List, "WHAT", at!(config.enforce_node_allocatable, enforced, |v| if v.is_empty() { "none".into() } else { joined(v) }),

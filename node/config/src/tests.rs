@@ -248,3 +248,32 @@ fn the_memory_throttling_factor_must_be_a_number_above_zero_and_at_most_one() {
         assert!(resolve(&line, &[]).is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn default_pod_sysctls_keep_the_commas_and_spaces_of_their_values() {
+    let sysctls = json!({"net.ipv4.ip_local_reserved_ports": "80,8000-8080", "net.ipv4.tcp_rmem": "1 2 3"});
+    let settings = of_file(&json!({"defaultPodSysctls": sysctls}).to_string()).unwrap();
+    assert_eq!(json!(settings.config.default_pod_sysctls.0), sysctls);
+    assert_eq!(settings.fields()["defaultPodSysctls"], sysctls);
+    for (value, why) in [("vm.swappiness=1", "not known to be namespaced"), ("net.core.somaxconn", "has no value")] {
+        let error = resolve(&format!("--default-pod-sysctls {value}"), &[]).unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+}
+
+#[test]
+fn huge_pages_are_reserved_in_whole_pages() {
+    let settings = resolve("--system-reserved hugepages-2048Ki=64Mi", &[]).unwrap();
+    assert_eq!(settings.config.system_reserved.value("hugepages-2Mi"), Some(64 << 20));
+    for wrong in ["hugepages-2Mi=3Mi", "hugepages-0=0", "hugepages-x=2Mi"] {
+        assert!(resolve(&format!("--kube-reserved {wrong}"), &[]).is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn another_key_algorithm_than_the_default_gives_a_warning() {
+    let settings =
+        of_file("clientCertificateKeyAlgorithm: ECDSA-P256\nserverCertificateKeyAlgorithm: RSA-2048").unwrap();
+    let warnings = Vec::from_iter(settings.warnings());
+    assert!(matches!(warnings[..], [one] if one.starts_with("server") && one.contains("except as ECDSA-P256")));
+}

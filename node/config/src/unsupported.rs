@@ -26,9 +26,11 @@ const fn strict(
 const TRUE: &[&str] = &["true"];
 const FALSE: &[&str] = &["false"];
 const NONE: &[&str] = &["none"];
+const P256: &[&str] = &["ECDSA-P256"];
 
 const EVENTS: &str = "the agent acts on changes as they happen";
 const CERTIFICATES: &str = "the agent gets its certificates from the cluster's CA, and renews them";
+const KEYS: &str = "the agent's keys are always of that kind; remove it";
 const CREDENTIALS: &str = "the agent gets its credentials by joining with a token";
 const CACHES: &str = "the agent caches reviews for the kubelet's default times";
 const ACCESS: &str = "the agent's API always authenticates and authorizes; --read-only-port serves without that";
@@ -69,6 +71,8 @@ pub(super) static ROWS: &[Row] = &[
     needless("tlsPrivateKeyFile", "tls-private-key-file", CERTIFICATES),
     needless("rotateCertificates", "rotate-certificates", CERTIFICATES),
     needless("serverTLSBootstrap", "rotate-server-certificates", CERTIFICATES),
+    only("clientCertificateKeyAlgorithm", "", P256, KEYS),
+    only("serverCertificateKeyAlgorithm", "", P256, KEYS),
     needless("", "cert-dir", CERTIFICATES),
     needless("streamingConnectionIdleTimeout", "streaming-connection-idle-timeout", "the container runtime ends idle streams, as with a kubelet"),
     needless("enableContentionProfiling", "contention-profiling", PROFILING),

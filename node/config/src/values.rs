@@ -10,10 +10,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use component_helpers::{Quantity, QuantityFormat, format_duration, parse_duration};
 use node_core::config::{CpuManagerPolicyOptions, NodeTaint, PriorityGracePeriod, Reserved};
+use node_core::sysctls::DefaultSysctls;
 use node_core::thresholds::Signal;
 
 use super::LabelRules;
-use super::syntax::{items, pairs};
+use super::syntax::{items, pairs, pairs_with_commas};
 
 /// The maximum number of CPUs that Linux supports.
 const MAX_CPUS: u32 = 8192;
@@ -148,16 +149,34 @@ pub(super) fn reserved(text: &str) -> Result<Reserved> {
     let mut all = BTreeMap::new();
     for pair in complete_pairs(text) {
         let (resource, amount) = pair?;
-        ensure!(RESOURCES.contains(&resource), "cannot reserve {resource:?}, only {}", RESOURCES.join(", "));
+        let page_size = resource.strip_prefix("hugepages-").map(size).transpose()?;
+        ensure!(
+            RESOURCES.contains(&resource) || page_size.is_some(),
+            "cannot reserve {resource:?}, only {}, hugepages-SIZE",
+            RESOURCES.join(", ")
+        );
         let quantity = Quantity::parse(amount).ok().filter(|q| q.sign() >= 0);
         let quantity = quantity.with_context(|| format!("{resource}: {amount:?} is no quantity like 500m or 1Gi"))?;
         ensure!(
             resource == "cpu" || !amount.ends_with('m'),
             "{resource}: \"m\" means thousandths; megabytes are \"Mi\""
         );
-        all.insert(resource.to_owned(), quantity);
+        ensure!(
+            page_size.is_none_or(|size| quantity.value().unsigned_abs().is_multiple_of(size)),
+            "{resource}: {amount} is no whole number of pages"
+        );
+        let name = page_size.map_or(resource.to_owned(), |size| format!("hugepages-{}", size_text(&size)));
+        all.insert(name, quantity);
     }
     Ok(Reserved(all))
+}
+
+pub(super) fn sysctls(text: &str) -> Result<DefaultSysctls> {
+    let all = pairs_with_commas(text);
+    if let Some((name, _)) = all.iter().find(|(_, value)| value.is_empty()) {
+        bail!("{name:?} has no value: expected NAME=VALUE");
+    }
+    Ok(DefaultSysctls::new(all)?)
 }
 
 pub(super) fn enforced(text: &str) -> Result<Vec<String>> {

@@ -182,6 +182,12 @@ pub fn hash(container: &core::Container) -> String {
     hex::encode(&sha.finalize()[..4])
 }
 
+/// Returns the pod's `emptyDir` volumes in memory, each with its name.
+pub fn memory_volumes(pod: &Pod) -> impl Iterator<Item = (&str, &core::EmptyDirVolumeSource)> {
+    let all = volumes(pod).iter().filter_map(|volume| Some((volume.name.as_str(), volume.empty_dir.as_ref()?)));
+    all.filter(|(_, source)| source.medium.as_deref() == Some("Memory"))
+}
+
 /// The name of the claim behind a volume of a pod, if there is one.
 pub fn claim_name(pod: &Pod, volume: &core::Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref();

@@ -1,11 +1,16 @@
-//! The sysctls that pods may set: the safe ones, which affect no other pod, and those that `--allowed-unsafe-sysctls` adds. It does no I/O.
+//! The sysctls that pods may set: the safe ones, which affect no other pod, and those that `--allowed-unsafe-sysctls` adds. Also the
+//! sysctls that every pod gets by default. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/sysctl`.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
 use features::{Features, KubernetesVersion};
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::spec;
 
 /// The maximum length of a sysctl name, in bytes.
 const MAX_NAME_LENGTH: usize = 253;
@@ -41,6 +46,19 @@ pub fn is_safe_only_after(name: &str, version: KubernetesVersion) -> bool {
 pub enum Namespace {
     Ipc,
     Net,
+    User,
+    Uts,
+}
+
+impl Namespace {
+    /// Returns whether the pod uses the host's namespace of this kind, so that a sysctl would change the host.
+    fn is_the_hosts(self, pod: &Pod) -> bool {
+        match self {
+            Namespace::Ipc => pod.spec.as_ref().is_some_and(|spec| spec.host_ipc == Some(true)),
+            Namespace::Net | Namespace::Uts => spec::host_network(pod),
+            Namespace::User => !spec::uses_user_namespace(pod),
+        }
+    }
 }
 
 impl Display for Namespace {
@@ -48,6 +66,8 @@ impl Display for Namespace {
         f.write_str(match self {
             Namespace::Ipc => "IPC",
             Namespace::Net => "Net",
+            Namespace::User => "User",
+            Namespace::Uts => "UTS",
         })
     }
 }
@@ -66,6 +86,8 @@ fn namespace(name: &str) -> Option<Namespace> {
         | "kernel.msg" => Some(Namespace::Ipc),
         name if name.starts_with("fs.mqueue.") => Some(Namespace::Ipc),
         name if name.starts_with("net.") => Some(Namespace::Net),
+        name if name.starts_with("user.") => Some(Namespace::User),
+        "kernel.domainname" => Some(Namespace::Uts),
         _ => None,
     }
 }
@@ -99,13 +121,17 @@ impl Pattern {
     }
 }
 
-/// An error for an invalid entry of `--allowed-unsafe-sysctls`. The messages are the same as the kubelet's.
+/// An error for an invalid entry of `--allowed-unsafe-sysctls` or `--default-pod-sysctls`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SysctlPatternError {
     #[error("sysctl \"{0}\" must have at most {MAX_NAME_LENGTH} characters and match regex {PATTERN_REGEX}")]
     Malformed(String),
     #[error("the sysctls \"{0}\" are not known to be namespaced")]
     NotNamespaced(String),
+    #[error("\"{0}\" is not the name of one sysctl")]
+    NoName(String),
+    #[error("duplicate sysctl \"{0}\"")]
+    Duplicate(String),
 }
 
 /// The reason why a pod may not set a sysctl. The messages have the same text as the kubelet's.
@@ -166,6 +192,32 @@ impl FromStr for UnsafeSysctls {
     }
 }
 
+/// The values of `--default-pod-sysctls`, by normalized name. They need not be safe, since an administrator has chosen them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DefaultSysctls(pub BTreeMap<String, String>);
+
+impl DefaultSysctls {
+    pub fn new(pairs: impl IntoIterator<Item = (String, String)>) -> Result<DefaultSysctls, SysctlPatternError> {
+        let mut all = BTreeMap::new();
+        for (name, value) in pairs {
+            let Pattern { text, is_prefix, .. } = name.parse()?;
+            if is_prefix || ["kernel.shm", "kernel.msg"].contains(&text.as_str()) {
+                return Err(SysctlPatternError::NoName(name));
+            }
+            if all.insert(text.clone(), value).is_some() {
+                return Err(SysctlPatternError::Duplicate(text));
+            }
+        }
+        Ok(DefaultSysctls(all))
+    }
+
+    /// Returns the defaults that apply to the pod: those of the namespaces that it does not share with the host.
+    pub fn of(&self, pod: &Pod) -> impl Iterator<Item = (String, String)> {
+        let is_own = |name: &str| namespace(name).is_some_and(|namespace| !namespace.is_the_hosts(pod));
+        self.0.clone().into_iter().filter(move |(name, _)| is_own(name))
+    }
+}
+
 /// All sysctls that pods on this node may set.
 #[derive(Debug, Clone, Default)]
 pub struct Allowlist(Vec<Pattern>);
@@ -183,7 +235,7 @@ impl Allowlist {
         Allowlist(safe.chain(others.0.iter().cloned()).collect())
     }
 
-    pub fn check(&self, name: &str, host_network: bool, host_ipc: bool) -> Result<(), ForbiddenSysctl> {
+    pub fn check(&self, name: &str, pod: &Pod) -> Result<(), ForbiddenSysctl> {
         let name = normal_name(name);
         let covering = self.0.iter().filter(|p| p.covers(&name));
         // An exact name goes before a prefix.
@@ -191,11 +243,7 @@ impl Allowlist {
         let Some(Pattern { namespace, .. }) = pattern else {
             return Err(ForbiddenSysctl::NotAllowlisted(name));
         };
-        let shared = match namespace {
-            Namespace::Ipc => host_ipc,
-            Namespace::Net => host_network,
-        };
-        if shared {
+        if namespace.is_the_hosts(pod) {
             return Err(ForbiddenSysctl::HostNamespace { name, namespace: *namespace });
         }
         Ok(())
@@ -216,8 +264,36 @@ mod tests {
         ] {
             let features = Features::of(version);
             let list = Allowlist::new(kernel, &others.parse().expect("patterns"), features);
-            let checked = list.check("net.ipv4.tcp_notsent_lowat", false, false);
+            let checked = list.check("net.ipv4.tcp_notsent_lowat", &Pod::default());
             assert_eq!(checked.is_ok(), is_allowed, "{version} {kernel} {others}");
+        }
+    }
+
+    fn defaults(names: &[&str]) -> Result<DefaultSysctls, SysctlPatternError> {
+        DefaultSysctls::new(names.iter().map(|name| (name.to_string(), "1".into())))
+    }
+
+    #[test]
+    fn default_sysctls_never_reach_a_namespace_of_the_host() {
+        let all =
+            defaults(&["net/core/somaxconn", "kernel.sem", "kernel.domainname", "user.max_pid_namespaces"]).unwrap();
+        for (spec, expected) in [
+            (serde_json::json!({}), "kernel.domainname kernel.sem net.core.somaxconn"),
+            (serde_json::json!({"hostNetwork": true}), "kernel.sem"),
+            (
+                serde_json::json!({"hostIPC": true, "hostUsers": false}),
+                "kernel.domainname net.core.somaxconn user.max_pid_namespaces",
+            ),
+        ] {
+            let pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+            assert_eq!(Vec::from_iter(all.of(&pod).map(|(name, _)| name)).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn default_sysctls_must_be_distinct_names_in_a_namespace() {
+        for names in [&["vm.swappiness"][..], &["net.*"], &["kernel.shm"], &["Net.a"], &["net.a.b", "net/a/b"]] {
+            assert!(defaults(names).is_err(), "{names:?}");
         }
     }
 }

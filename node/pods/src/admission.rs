@@ -72,10 +72,9 @@ pub(crate) fn admit(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), R
 }
 
 fn check_sysctls(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
-    let host_ipc = pod.spec.as_ref().and_then(|s| s.host_ipc) == Some(true);
     let requested = spec::security_context(pod).and_then(|c| c.sysctls.as_deref());
     for sysctl in requested.unwrap_or_default() {
-        let allowed = attributes.sysctls.check(&sysctl.name, spec::host_network(pod), host_ipc);
+        let allowed = attributes.sysctls.check(&sysctl.name, pod);
         allowed.map_err(|why| Rejection::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
     }
     Ok(())

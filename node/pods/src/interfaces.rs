@@ -20,7 +20,8 @@ use node_core::termination::Records;
 use node_resources::allocation::Allocations;
 use node_resources::cgroups::CgroupError;
 use node_resources::devices::DeviceError;
-use node_volumes::{Mounted, OperationError, VolumeError};
+use node_runtime::cri::StatusWithSignal;
+use node_volumes::{Mounted, OperationError, Resize, VolumeError};
 use serde_json::Value;
 use tokio::sync::Notify;
 use tonic::Status;
@@ -90,8 +91,12 @@ pub trait Runtime: Send + Sync {
     async fn stop_sandbox(&self, id: &str) -> Result<(), Status>;
     async fn remove_sandbox(&self, id: &str) -> Result<(), Status>;
     async fn list_containers(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::Container>, Status>;
-    async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>, Status>;
-    async fn create_container(&self, request: cri::CreateContainerRequest) -> Result<String, Status>;
+    async fn container_status(&self, id: &str) -> Result<Option<StatusWithSignal>, Status>;
+    async fn create_container(
+        &self,
+        request: cri::CreateContainerRequest,
+        stop_signal: Option<&str>,
+    ) -> Result<String, Status>;
     async fn start_container(&self, id: &str) -> Result<(), Status>;
     async fn stop_container(&self, id: &str, grace_seconds: i64) -> Result<(), Status>;
     async fn update_container(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<(), Status>;
@@ -111,6 +116,8 @@ pub trait Volumes: Send + Sync {
     fn watch_objects(&self, pod: &Pod, changed: &Arc<Notify>);
     /// Mounts the pod's volumes, or updates their content if they are already mounted.
     async fn set_up(&self, pod: &Pod) -> Result<Mounted, VolumeError>;
+    /// Gives the pod's volumes in memory the sizes that follow from its spec.
+    async fn resize(&self, pod: &Pod, which: Resize) -> Result<(), OperationError>;
     /// Unmounts the persistent volumes of the pod with this `uid`, but keeps the pod's directory.
     async fn unmount(&self, uid: &str) -> Result<(), OperationError>;
     /// Unmounts everything, and removes the pod's directory.

@@ -60,6 +60,8 @@ pub struct Container {
     pub hash: String,
     pub log_path: String,
     pub(crate) user: Option<cri::LinuxContainerUser>,
+    /// The signal with which the runtime stops the container, if it says so.
+    pub(crate) stop_signal: Option<String>,
 }
 
 /// Converts a container runtime's timestamp, in nanoseconds since 1970, to a `Timestamp`. Returns `None` for 0, which means "never".
@@ -93,6 +95,7 @@ impl Container {
             hash: annotation(labels::CONTAINER_HASH),
             log_path: status.log_path.clone(),
             user: status.user.clone().and_then(|user| user.linux),
+            stop_signal: None,
         }
     }
 
@@ -128,6 +131,8 @@ pub struct Resize {
     pub(crate) actuated: Resources,
     /// The names of the containers for which the container runtime has not confirmed the last update of their resources.
     pub(crate) unconfirmed: BTreeSet<String>,
+    /// Whether the pod's volumes in memory have yet to get their new sizes.
+    pub(crate) has_outdated_volumes: bool,
     /// The reason why the node has not yet granted a pod's in-place resize: `Deferred` or `Infeasible`.
     pub pending: Option<Waiting>,
     /// The generation of the pod spec whose resources are currently being applied, or `None` if no resize is in progress.

@@ -11,9 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corev1_helpers::quantity;
+use features::{Features, Gate};
 use file_util::atomic_file;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
-use node_core::requirements::{Amount, QosClass, pod_requests};
+use node_core::requirements::{Amount, QosClass, Swap, pod_requests, pod_resources};
 use node_core::waiting::Waiting;
 use node_core::{requirements, spec};
 use parking_lot::Mutex;
@@ -28,7 +30,8 @@ const FILE_NAME: &str = "resources.json";
 /// The key under which the pod-level resources (KEP-2837) are stored in a map that is otherwise keyed by container name.
 pub const POD_LEVEL: &str = "/pod";
 
-/// Resource requirements keyed by container name. The pod-level resources have the key [`POD_LEVEL`].
+/// Resource requirements keyed by container name. The pod-level resources have the key [`POD_LEVEL`]. The `sizeLimit` of an
+/// `emptyDir` in memory is the memory limit under the key `/volume/NAME`.
 pub type Resources = BTreeMap<String, ResourceRequirements>;
 
 /// Returns the key of a special entry in a pod's map of resources by container. The entry holds the pod-level resources from which
@@ -36,6 +39,47 @@ pub type Resources = BTreeMap<String, ResourceRequirements>;
 /// under the key [`POD_LEVEL`].
 pub fn inherited_key(container: &str) -> String {
     format!("{container}{POD_LEVEL}")
+}
+
+fn volume_key(volume: &str) -> String {
+    format!("/volume/{volume}")
+}
+
+/// The properties of the node that decide which resizes are feasible, and in which order.
+#[derive(Debug, Clone, Copy)]
+pub struct ResizeRules {
+    pub features: Features,
+    pub swap: Swap,
+    pub cgroup_v2: bool,
+}
+
+impl ResizeRules {
+    fn resizes_volumes(self) -> bool {
+        self.features.enabled(Gate::InPlacePodVerticalScalingMemoryBackedVolumes)
+    }
+
+    /// Returns why the pod cannot be resized from `allocated` to `desired`, however much is free.
+    fn forbids(self, allocated: &Pod, desired: &Pod) -> Option<String> {
+        let changes_volumes = size_limits(allocated) != size_limits(desired);
+        if changes_volumes && !self.resizes_volumes() {
+            Some("Memory-backed emptyDir volume resize is disabled".into())
+        } else if changes_volumes && !self.cgroup_v2 {
+            Some("Memory-backed emptyDir volume resize is not supported on cgroups v1".into())
+        } else {
+            self.swap.forbids_resize(allocated, desired)
+        }
+    }
+
+    /// Returns whether a resize may change the size of a volume in memory, which the pod's memory limit bounds too.
+    fn outdates_volumes(self, allocated: &Pod, desired: &Pod) -> bool {
+        let sizes = |pod| (size_limits(pod), pod_resources(pod).memory_limit);
+        self.resizes_volumes() && spec::memory_volumes(desired).next().is_some() && sizes(allocated) != sizes(desired)
+    }
+}
+
+/// Returns the `sizeLimit` of each of the pod's volumes in memory, in bytes, or 0 if it has none.
+fn size_limits(pod: &Pod) -> Vec<i64> {
+    spec::memory_volumes(pod).map(|(_, source)| source.size_limit.as_ref().map_or(0, quantity::value)).collect()
 }
 
 /// The resources that are allocated to one pod's containers, and those that were last sent to the runtime.
@@ -51,6 +95,9 @@ pub struct Allocation {
     /// The containers whose last resource update the runtime has not confirmed. Their actual resources may differ from those in `actuated`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unconfirmed: BTreeSet<String>,
+    /// Whether the pod's volumes in memory have yet to get the sizes that follow from `allocated`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_outdated_volumes: bool,
 }
 
 struct Entry {
@@ -75,7 +122,7 @@ pub struct Allocations {
     pods_dir: PathBuf,
     capacity: Amount,
     pub cpu_manager: CpuManager,
-    swap: node_core::requirements::Swap,
+    rules: ResizeRules,
     state: Mutex<State>,
 }
 
@@ -87,14 +134,13 @@ impl Allocations {
             pods_dir,
             capacity,
             cpu_manager,
-            swap: node_core::requirements::Swap::default(),
+            rules: ResizeRules { features: Features::NEWEST, swap: Swap::default(), cgroup_v2: true },
             state: Mutex::default(),
         }
     }
 
-    /// Sets the swap that the node's pods may use.
-    pub fn with_swap(self, swap: node_core::requirements::Swap) -> Allocations {
-        Allocations { swap, ..self }
+    pub fn with_rules(self, rules: ResizeRules) -> Allocations {
+        Allocations { rules, ..self }
     }
 
     /// Adds a pod to the node's resource allocations. The pod gets the resources that were allocated to it before the agent's restart or,
@@ -113,10 +159,11 @@ impl Allocations {
             }
             new
         });
-        // Before 0.3 the checkpoint had no pod-level resources.
+        // The checkpoint had no pod-level resources before 0.3, and no volumes before 0.8.
         for resources in [&mut allocation.allocated, &mut allocation.actuated] {
-            let own = resources.entry(POD_LEVEL.into());
-            own.or_insert_with(|| pod_level(pod));
+            for (key, own) in defined(pod) {
+                resources.entry(key).or_insert(own);
+            }
         }
         self.cpu_manager.add(&with_resources(pod, &allocation.allocated));
         let entry = Entry { pod: pod.clone(), allocation, pending: None, since: 0, worker: worker.clone() };
@@ -201,15 +248,19 @@ impl Allocations {
     }
 
     /// Retries the pending resizes of all pods. Resizes that do not increase any request come first. The rest of the order is by pod
-    /// priority, QoS class and waiting time.
+    /// priority, preemption policy, QoS class and waiting time.
     fn retry(&self, state: &mut State) {
+        let scheduler_preempts = self.rules.features.enabled(Gate::InPlacePodVerticalScalingSchedulerPreemption);
         let waiting = state.pods.iter().filter(|(_, e)| e.pending.is_some());
         let mut order: Vec<_> = waiting
             .map(|(uid, e)| {
                 let more = pod_requests(&e.pod).exceeds(requests(e));
                 let priority = e.pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
                 let guaranteed = requirements::qos_class(&e.pod) == QosClass::Guaranteed;
-                ((more, Reverse(priority), !guaranteed, e.since), uid.clone())
+                // What a pod has freed by preemption must not go to one that may not preempt.
+                let policy = e.pod.spec.as_ref().and_then(|s| s.preemption_policy.as_deref());
+                let yields = scheduler_preempts && policy == Some("Never");
+                ((more, Reverse(priority), yields, !guaranteed, e.since), uid.clone())
             })
             .collect();
         order.sort();
@@ -230,7 +281,7 @@ impl Allocations {
             return;
         };
         let desired = defined(&entry.pod);
-        if same(&desired, &entry.allocation.allocated) {
+        if same(&desired, &entry.allocation.allocated) || entry.pod.metadata.deletion_timestamp.is_some() {
             entry.pending = None;
             return;
         }
@@ -246,7 +297,7 @@ impl Allocations {
             return;
         };
         let allocated = with_resources(&entry.pod, &entry.allocation.allocated);
-        let forbidden = self.swap.forbids_resize(&allocated, &entry.pod);
+        let forbidden = self.rules.forbids(&allocated, &entry.pod);
         let forbidden = forbidden.or_else(|| self.cpu_manager.forbids_resize(&allocated, &entry.pod));
         let fits = if let Some(why) = forbidden {
             Err(waiting("Infeasible", why))
@@ -258,6 +309,8 @@ impl Allocations {
         let next = Allocation {
             allocated: desired,
             resizing: entry.pod.metadata.generation.or(Some(0)),
+            has_outdated_volumes: entry.allocation.has_outdated_volumes
+                || self.rules.outdates_volumes(&allocated, &entry.pod),
             ..entry.allocation.clone()
         };
         let saved = fits.and_then(|()| {
@@ -306,11 +359,15 @@ fn requests(entry: &Entry) -> Amount {
     pod_requests(&with_resources(&entry.pod, &entry.allocation.allocated))
 }
 
-/// Returns the resource requests and limits in the pod's spec, for each container and at the pod level.
+/// Returns the resource requests and limits in the pod's spec, for each container, for each volume in memory, and at the pod level.
 fn defined(pod: &Pod) -> Resources {
     let one = |c: &k8s_openapi::api::core::v1::Container| (c.name.clone(), c.resources.clone().unwrap_or_default());
     let own = (POD_LEVEL.to_string(), pod_level(pod));
-    spec::all_containers(pod).map(one).chain([own]).collect()
+    let volumes = spec::memory_volumes(pod).map(|(name, source)| {
+        let limits = source.size_limit.clone().map(|size| [("memory".to_owned(), size)].into());
+        (volume_key(name), ResourceRequirements { limits, ..Default::default() })
+    });
+    spec::all_containers(pod).map(one).chain(volumes).chain([own]).collect()
 }
 
 /// The pod-level resources of the spec; empty if there are none.
@@ -350,6 +407,11 @@ pub fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
         for container in init.chain(&mut spec.containers) {
             if let Some(own) = resources.get(&container.name) {
                 container.resources = Some(own.clone());
+            }
+        }
+        for volume in spec.volumes.iter_mut().flatten() {
+            if let (Some(source), Some(own)) = (&mut volume.empty_dir, resources.get(&volume_key(&volume.name))) {
+                source.size_limit = own.limits.as_ref().and_then(|limits| limits.get("memory")).cloned();
             }
         }
     }

@@ -95,3 +95,69 @@ fn allocated_pod_resources_survive_a_restart_of_the_agent() {
     assert_eq!(cpu(&state.actuated), "300m");
     assert_eq!(state.resizing, Some(2));
 }
+
+fn changed(pod: &Pod, change: impl FnOnce(&mut serde_json::Value)) -> Arc<Pod> {
+    let mut pod = json!(pod);
+    change(&mut pod);
+    Arc::new(serde_json::from_value(pod).expect("a pod"))
+}
+
+#[test]
+fn freed_resources_go_first_to_a_pod_that_may_preempt_and_never_to_a_deleted_one() {
+    let node = Node::new();
+    for uid in ["deleted", "meek", "other", "victim"] {
+        node.add(&pod(uid, "250m", 0, 1));
+    }
+    node.allocations.complete();
+    let deleted =
+        changed(&pod("deleted", "500m", 9, 2), |p| p["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"));
+    let meek = changed(&pod("meek", "500m", 0, 2), |p| p["spec"]["preemptionPolicy"] = json!("Never"));
+    let other = pod("other", "500m", 0, 2);
+    assert_eq!(node.ask(&deleted), "250m");
+    assert!([&meek, &other].iter().all(|pod| node.ask(pod).starts_with("250m Deferred")));
+    node.allocations.remove("victim");
+    assert!(node.ask(&meek).starts_with("250m Deferred"));
+    assert_eq!(node.ask(&other), "500m");
+}
+
+fn with_volume(cpu: &str, memory: &str, size: Option<&str>) -> Arc<Pod> {
+    changed(&pod("a", cpu, 0, 2), |p| {
+        p["spec"]["containers"][0]["resources"]["limits"] = json!({"memory": memory});
+        p["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": size}}]);
+    })
+}
+
+#[test]
+fn size_of_a_volume_in_memory_is_allocated_together_with_the_other_resources() {
+    let older = Features::of(features::KubernetesVersion::V1_37);
+    for (features, cgroup_v2, desired, expected) in [
+        (Features::NEWEST, true, with_volume("1", "9", Some("4")), "[4] true "),
+        (Features::NEWEST, true, with_volume("1", "9", None), "[0] true "),
+        (Features::NEWEST, true, with_volume("500m", "9", Some("2")), "[2] false "),
+        (Features::NEWEST, true, with_volume("2", "9", Some("4")), "[2] false Deferred"),
+        (Features::NEWEST, false, with_volume("1", "9", Some("4")), "[2] false Infeasible"),
+        (Features::NEWEST, false, with_volume("1", "8", Some("2")), "[2] true "),
+        (older, true, with_volume("1", "9", Some("4")), "[2] false Infeasible"),
+        (older, true, with_volume("1", "8", Some("2")), "[2] false "),
+    ] {
+        let Node { allocations, worker, directory: _kept } = Node::new();
+        let allocations = allocations.with_rules(ResizeRules { features, cgroup_v2, swap: Swap::default() });
+        allocations.add(&with_volume("1", "9", Some("2")), &worker);
+        allocations.complete();
+        let (allocation, pending) = allocations.allocate(&desired);
+        let (sizes, reason) = (size_limits(&allocations.allocated(&desired)), pending.map(|why| why.reason));
+        assert_eq!(format!("{sizes:?} {} {}", allocation.has_outdated_volumes, reason.unwrap_or_default()), expected);
+    }
+}
+
+#[test]
+fn checkpoint_without_volumes_starts_no_resize() {
+    let (node, pod) = (Node::new(), with_volume("1", "9", Some("2")));
+    let mut resources = defined(&pod);
+    resources.remove(&volume_key("v")).expect("a volume");
+    let older = Allocation { allocated: resources.clone(), actuated: resources, ..Default::default() };
+    write(&node.directory.path().join("a"), &older).expect("written");
+    node.add(&pod);
+    let (allocation, pending) = node.allocations.allocate(&pod);
+    assert_eq!((allocation.resizing, pending), (None, None));
+}

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use component_metrics::{Component, DEFAULT_BUCKETS, HistogramVec};
-use features::Gate;
+use features::{Gate, KubernetesVersion};
 use k8s_openapi::api::core::v1::Pod;
 use node_core::config::AgentConfig;
 use node_core::requirements::{PodResources, Swap, Throttling, pod_resources};
@@ -93,7 +93,8 @@ fn swap_for_pods(config: &AgentConfig, machine: &Machine) -> Swap {
         tracing::warn!("LimitedSwap has no effect: it needs cgroup v2, and swap that is on when the agent starts");
         return Swap::default();
     }
-    Swap { swap_bytes: machine.swap_bytes, memory_bytes: machine.memory_bytes }
+    let counts_pod_level = config.features.since(KubernetesVersion::V1_38);
+    Swap { swap_bytes: machine.swap_bytes, memory_bytes: machine.memory_bytes, counts_pod_level }
 }
 
 fn throttling(config: &AgentConfig, machine: &Machine, reservations: Reservations) -> Option<Throttling> {
@@ -271,6 +272,9 @@ impl Cgroups {
             let high = throttling.of_pod(pod, sum.memory_limit);
             limits.push(Limit::MemoryHigh(high));
         }
+        // A kernel that does not count swap has no such file.
+        let swap = self.swap.pod_limit(pod).map(|bytes| Limit::Swap(Some(bytes)));
+        limits.extend(swap.filter(|limit| self.tree.file(&self.path(&Cgroup::Pods), *limit).exists()));
         limits
     }
 

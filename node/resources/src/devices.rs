@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use features::Features;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use node_core::config::AgentConfig;
@@ -87,11 +88,11 @@ pub struct Devices {
 
 impl Devices {
     /// Loads the device state from the checkpoints in `directory`.
-    pub fn load(directory: &Path, boot_id: &str, client: kube::Client, cri: Cri) -> Devices {
+    pub fn load(directory: &Path, boot_id: &str, client: kube::Client, cri: Cri, features: Features) -> Devices {
         let changes = watch::Sender::new(());
         Devices {
             plugins: Arc::new(DevicePlugins::load(directory, boot_id, changes.clone())),
-            dra: Arc::new(Dra::load(directory, boot_id, client, changes.clone())),
+            dra: Arc::new(Dra::load(directory, boot_id, client, features, changes.clone())),
             cri,
             recovered: OnceCell::new(),
             changes,

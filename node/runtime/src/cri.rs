@@ -7,6 +7,7 @@
 mod gate;
 mod image_removal;
 pub mod runtime_features;
+mod stop_signal;
 mod torn_results;
 pub(crate) mod transport;
 
@@ -20,10 +21,12 @@ use k8s_cri::v1::image_service_client::ImageServiceClient;
 use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
 use node_network::CNI_RESULTS;
 use tokio::net::UnixStream;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
 pub use gate::{Gate, Hold};
+pub use stop_signal::StatusWithSignal;
 use transport::Transport;
 
 /// The largest response accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
@@ -175,18 +178,46 @@ impl Cri {
     }
 
     pub async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>> {
+        Ok(self.container_status_with_signal(id).await?.map(|found| found.status))
+    }
+
+    pub async fn container_status_with_signal(&self, id: &str) -> Result<Option<StatusWithSignal>> {
         let message = cri::ContainerStatusRequest { container_id: id.into(), verbose: false };
-        match self.runtime.clone().container_status(timed(message, REQUEST_TIMEOUT)).await {
-            Ok(response) => Ok(response.into_inner().status),
+        match self.call("/runtime.v1.RuntimeService/ContainerStatus", message).await {
+            Ok(response) => stop_signal::ContainerStatusResponse::into_status(response),
             Err(status) if status.code() == Code::NotFound => Ok(None),
             Err(status) => Err(status),
         }
     }
 
     pub async fn create_container(&self, message: cri::CreateContainerRequest) -> Result<String> {
+        self.create_container_with_signal(message, None).await
+    }
+
+    /// Creates a container that is stopped with `signal`, such as `SIGQUIT`, instead of its image's signal.
+    pub async fn create_container_with_signal(
+        &self,
+        message: cri::CreateContainerRequest,
+        signal: Option<&str>,
+    ) -> Result<String> {
         self.gate.pass().await?;
-        let response = self.runtime.clone().create_container(timed(message, REQUEST_TIMEOUT)).await?;
-        Ok(response.into_inner().container_id)
+        let message = stop_signal::CreateContainerRequest::new(message, signal);
+        let response: cri::CreateContainerResponse =
+            self.call("/runtime.v1.RuntimeService/CreateContainer", message).await?;
+        Ok(response.container_id)
+    }
+
+    /// Calls a method whose messages have fields that `k8s-cri` lacks.
+    async fn call<M, R>(&self, path: &'static str, message: M) -> Result<R>
+    where
+        M: prost::Message + 'static,
+        R: prost::Message + Default + 'static,
+    {
+        let client = tonic::client::Grpc::new(transport::wrap(self.channel.clone()));
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
+        client.ready().await?;
+        let (path, codec) = (PathAndQuery::from_static(path), tonic_prost::ProstCodec::default());
+        Ok(client.unary(timed(message, REQUEST_TIMEOUT), path, codec).await?.into_inner())
     }
 
     pub async fn start_container(&self, id: &str) -> Result<()> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use features::Gate;
 use k8s_cri::v1::{StatusResponse, VersionResponse};
 use node_core::config::AgentConfig;
 use node_core::error::AgentError;
@@ -19,9 +20,9 @@ use node_pods::interfaces::{Dependencies, NodeFacts};
 use node_pods::kuberuntime::container_resources::Kernel;
 use node_pods::kuberuntime::user_ids::UserIds;
 use node_pods::tunnel_targets::TunnelTargets;
-use node_resources::allocation::Allocations;
+use node_resources::allocation::{Allocations, ResizeRules};
 use node_resources::cgroups::Cgroups;
-use node_resources::cgroups::reserved::allocatable;
+use node_resources::cgroups::reserved::{allocatable, allocatable_huge_pages};
 use node_resources::machine::Machine;
 use node_runtime::cri::runtime_features::RuntimeFeatures;
 use node_runtime::images::node_credentials::NodeCredentials;
@@ -64,10 +65,16 @@ impl Parts {
         let (pods_dir, cpu_manager) = (volumes.pods_dir().to_owned(), cgroups.cpu_manager().clone());
         let pull_records = Arc::new(PullRecords::open(&config.data_dir.join("image-pulls"), &runtime.cri).await);
         let registry = |sharing| Registry::new(config.clone(), runtime.cri.clone(), pull_records.clone(), sharing);
+        let rules = ResizeRules { features: config.features, swap: cgroups.swap(), cgroup_v2: cgroups.is_unified() };
+        if !config.kubelet.default_pod_sysctls.0.is_empty() && !config.features.enabled(Gate::DefaultPodSysctls) {
+            tracing::warn!(
+                "--default-pod-sysctls has no effect: it needs Kubernetes 1.38 and the feature gate DefaultPodSysctls"
+            );
+        }
         Ok(Parts {
             volumes: Arc::new(volumes),
             local_volumes,
-            allocations: Arc::new(Allocations::new(pods_dir, capacity, cpu_manager).with_swap(cgroups.swap())),
+            allocations: Arc::new(Allocations::new(pods_dir, capacity, cpu_manager).with_rules(rules)),
             cgroups,
             registry: runtime.sharing.clone().map(registry),
             pull_records,
@@ -178,10 +185,8 @@ fn allocatable_resources(
     capacity: Amount,
     disk_bytes: i64,
 ) -> BTreeMap<String, i64> {
-    let huge_pages = machine.huge_pages.iter().map(|(size, bytes)| {
-        let bytes = i64::try_from(*bytes).unwrap_or(i64::MAX);
-        (format!("hugepages-{size}"), bytes)
-    });
+    let huge_pages = allocatable_huge_pages(machine, &config.kubelet).into_iter();
+    let huge_pages = huge_pages.map(|(size, bytes)| (format!("hugepages-{size}"), signed(bytes)));
     let usual = [
         ("cpu", capacity.cpu),
         ("memory", capacity.memory),

@@ -4,6 +4,7 @@
 //! Upstream: `pkg/kubelet/nodestatus`.
 
 mod conditions;
+mod declared_features;
 pub(super) mod events;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,25 +21,19 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff;
 use node_core::config::AgentConfig;
-use node_resources::cgroups::reserved::allocatable;
+use node_resources::cgroups::reserved::{allocatable, allocatable_huge_pages};
 use node_resources::devices::Capacities;
 use node_resources::eviction::Pressure;
 use node_resources::machine::Machine;
 use node_runtime::containerd::{PROVIDER_BIN_DIR, PROVIDER_CONF_DIR};
 use node_runtime::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
 
+pub use declared_features::declared_features;
+
 /// The maximum number of images in the node's status, as in the kubelet.
 const MAX_IMAGES: usize = 50;
 /// The maximum number of names per image in the node's status.
 const MAX_NAMES_PER_IMAGE: usize = 5;
-
-/// The sorted names of the features that the node declares in its status. Upstream's scheduler, and upstream's admission of pod resizes,
-/// check this list before a node is given a pod that needs one of these features.
-const DECLARED_FEATURES: [&str; 3] = [
-    "InPlacePodLevelResourcesVerticalScaling",
-    "InPlacePodVerticalScalingInitContainers",
-    "RestartAllContainersOnContainerExits",
-];
 
 /// The state that the agent's other parts contribute to the node's status.
 #[derive(Debug, Clone, Default)]
@@ -94,7 +89,14 @@ impl RuntimeView {
 
 type Quantities = BTreeMap<String, Quantity>;
 
-fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64, features: Features) -> Quantities {
+fn quantities(
+    huge_pages: &BTreeMap<String, u64>,
+    pods: u32,
+    millis: u64,
+    memory: u64,
+    disk: u64,
+    features: Features,
+) -> Quantities {
     let cpu = if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") };
     let disk = if features.since(KubernetesVersion::V1_37) { disk.to_string() } else { format!("{}Ki", disk / 1024) };
     let mut map = BTreeMap::from([
@@ -103,7 +105,7 @@ fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64,
         ("ephemeral-storage".to_string(), Quantity(disk)),
         ("pods".to_string(), Quantity(pods.to_string())),
     ]);
-    for (size, bytes) in &machine.huge_pages {
+    for (size, bytes) in huge_pages {
         let amount = if *bytes == 0 { "0".to_string() } else { format!("{}Ki", bytes / 1024) };
         map.insert(format!("hugepages-{size}"), Quantity(amount));
     }
@@ -121,9 +123,10 @@ pub(super) fn status(
 ) -> NodeStatus {
     let (pods, (millis, memory, disk)) = (config.kubelet.max_pods, allocatable(machine, config));
     let disk = disk.saturating_sub(local.volume_bytes);
-    let mut allocatable = quantities(machine, pods, millis, memory, disk, config.features);
+    let huge_pages = allocatable_huge_pages(machine, &config.kubelet);
+    let mut allocatable = quantities(&huge_pages, pods, millis, memory, disk, config.features);
     let (millis, memory, disk) = (machine.cpus * 1000, machine.memory_bytes, machine.disk_bytes);
-    let mut capacity = quantities(machine, pods, millis, memory, disk, config.features);
+    let mut capacity = quantities(&machine.huge_pages, pods, millis, memory, disk, config.features);
     for (name, devices) in &local.devices {
         capacity.insert(name.clone(), Quantity(devices.total.to_string()));
         allocatable.insert(name.clone(), Quantity(devices.healthy.to_string()));
@@ -147,7 +150,7 @@ pub(super) fn status(
             .supplemental_groups_policy
             .map(|features| NodeFeatures { supplemental_groups_policy: Some(features) }),
         runtime_handlers: handlers(&runtime.runtime_features),
-        declared_features: Some(DECLARED_FEATURES.map(String::from).into()),
+        declared_features: Some(declared_features(config.features).into_iter().map(String::from).collect()),
         ..Default::default()
     }
 }

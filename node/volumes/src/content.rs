@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use features::Gate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, VolumeProjection};
 use k8s_openapi::jiff;
@@ -26,6 +27,34 @@ const DEFAULT_MODE: i32 = 0o644;
 /// The maximum total size of a volume's files, in MiB. A ConfigMap or Secret holds at most about 1 MiB, but a pod can project one of its
 /// keys into thousands of files.
 const MAX_MIB: usize = 32;
+
+/// The permission bits and the owner of a volume's file.
+#[derive(Clone, Copy)]
+struct Access {
+    mode: i32,
+    user: Option<i64>,
+    /// Whether the fields `user` and `defaultUser` take effect.
+    has_user_fields: bool,
+}
+
+impl Access {
+    /// Returns this with the `mode` and the `user` of a volume or of one of its items, where they are set.
+    fn with(self, mode: Option<i32>, user: Option<i64>) -> Access {
+        Access { mode: mode.unwrap_or(self.mode), user: user.filter(|_| self.has_user_fields).or(self.user), ..self }
+    }
+
+    /// Returns this for a credential, which only its owner or the pod's fsGroup may read. The owner defaults to the user of all the pod's
+    /// containers. If there is neither an owner nor an fsGroup, the mode stays.
+    fn private(self, pod: &Pod) -> Access {
+        let user = self.user.or_else(|| common_user(pod));
+        let group = spec::security_context(pod).and_then(|c| c.fs_group);
+        Access { mode: if user.or(group).is_some() { 0o600 } else { self.mode }, user, ..self }
+    }
+
+    fn file(self, data: impl Into<Vec<u8>>) -> File {
+        File { data: data.into(), mode: self.mode as u32, uid: self.user }
+    }
+}
 
 /// The total size in bytes of a volume's files, added up as the files are generated.
 #[derive(Default)]
@@ -73,7 +102,7 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
         let is_new = !at.exists();
         std::fs::create_dir_all(&at)?;
         if in_memory {
-            tmpfs::mount(&at, size)?;
+            tmpfs::mount(&at, size, None)?;
         } else if is_new {
             ownership::open_to_all(&at)?;
         }
@@ -84,29 +113,31 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
 }
 
 async fn content(request: Request<'_>) -> Result<Content, OperationError> {
-    let Request { pod, volume, sources, node, .. } = request;
+    let Request { volumes, pod, volume, sources, node, .. } = request;
+    let has_user_fields = volumes.features.enabled(Gate::AtomicWriteVolumeUserFields);
+    let default = Access { mode: DEFAULT_MODE, user: None, has_user_fields };
     if let Some(v) = &volume.config_map {
         let optional = v.optional == Some(true);
-        let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
+        let access = default.with(v.default_mode, v.default_user);
         let items = v.items.as_deref().unwrap_or_default();
-        return Ok(config_map(sources, &v.name, items, optional, mode)?.into());
+        return Ok(config_map(sources, &v.name, items, optional, access)?.into());
     }
     if let Some(v) = &volume.secret {
         let optional = v.optional == Some(true);
-        let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
+        let access = default.with(v.default_mode, v.default_user);
         let name = v.secret_name.as_deref().unwrap_or_default();
         let items = v.items.as_deref().unwrap_or_default();
-        return Ok(secret(sources, name, items, optional, mode)?.into());
+        return Ok(secret(sources, name, items, optional, access)?.into());
     }
     if let Some(v) = &volume.downward_api {
-        let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
-        return Ok(downward(pod, v.items.as_deref().unwrap_or_default(), mode, node)?.into());
+        let access = default.with(v.default_mode, v.default_user);
+        return Ok(downward(pod, v.items.as_deref().unwrap_or_default(), access, node)?.into());
     }
     let projected = volume.projected.clone().unwrap_or_default();
-    let mode = projected.default_mode.unwrap_or(DEFAULT_MODE);
+    let access = default.with(projected.default_mode, projected.default_user);
     let (mut all, mut size) = (Content::default(), Size::default());
     for (index, source) in projected.sources.iter().flatten().enumerate() {
-        let one = projection(request, index, source, mode).await?;
+        let one = projection(request, index, source, access).await?;
         size.add(one.files.values().map(|file| file.data.len()).sum())?;
         all.files.extend(one.files);
         all.credentials.extend(one.credentials);
@@ -119,37 +150,37 @@ async fn projection(
     request: Request<'_>,
     index: usize,
     source: &VolumeProjection,
-    mode: i32,
+    access: Access,
 ) -> Result<Content, OperationError> {
     let Request { volumes, pod, volume, sources, node, .. } = request;
-    let file = |(path, text): (String, String)| (path, private_file(pod, text, mode));
+    let private = |user| access.with(None, user).private(pod);
     if let Some(s) = &source.config_map {
         let items = s.items.as_deref().unwrap_or_default();
-        return Ok(config_map(sources, &s.name, items, s.optional == Some(true), mode)?.into());
+        return Ok(config_map(sources, &s.name, items, s.optional == Some(true), access)?.into());
     }
     if let Some(s) = &source.secret {
         let items = s.items.as_deref().unwrap_or_default();
-        return Ok(secret(sources, &s.name, items, s.optional == Some(true), mode)?.into());
+        return Ok(secret(sources, &s.name, items, s.optional == Some(true), access)?.into());
     }
     if let Some(s) = &source.downward_api {
-        return Ok(downward(pod, s.items.as_deref().unwrap_or_default(), mode, node)?.into());
+        return Ok(downward(pod, s.items.as_deref().unwrap_or_default(), access, node)?.into());
     }
     if let Some(s) = &source.service_account_token {
         let (token, refresh_at) = volumes.tokens.get(pod, s).await?;
         return Ok(Content {
-            files: Files::from([file((s.path.clone(), token))]),
+            files: Files::from([(s.path.clone(), private(s.user).file(token))]),
             refresh_at: Some(refresh_at),
             credentials: Vec::new(),
         });
     }
     if let Some(s) = &source.cluster_trust_bundle {
         let anchors = trust_anchors(s, &sources.trust_bundles)?;
-        return Ok(Files::from([file((s.path.clone(), anchors))]).into());
+        return Ok(Files::from([(s.path.clone(), private(s.user).file(anchors))]).into());
     }
     if let Some(s) = &source.pod_certificate {
         let credential = volumes.certificates.get(pod, &volume.name, index).await?;
         return Ok(Content {
-            files: credential.files(s).into_iter().map(file).collect(),
+            files: credential.files(s).into_iter().map(|(path, text)| (path, private(s.user).file(text))).collect(),
             refresh_at: None,
             credentials: vec![(index, credential)],
         });
@@ -160,15 +191,6 @@ async fn projection(
     } else {
         Err(OperationError::UnsupportedProjection)
     }
-}
-
-/// Builds a volume file with the content `text` that only the pod's user or its fsGroup may read. If the pod specifies neither a user for
-/// all its containers nor an fsGroup, the file gets the given `mode` instead.
-fn private_file(pod: &Pod, text: String, mode: i32) -> File {
-    let user = common_user(pod);
-    let group = spec::security_context(pod).and_then(|c| c.fs_group);
-    let is_known = user.is_some() || group.is_some();
-    File { data: text.into_bytes(), mode: if is_known { 0o600 } else { mode as u32 }, uid: user }
 }
 
 /// The user that all containers run as, if it is the same for all.
@@ -183,19 +205,18 @@ fn pick(
     data: &BTreeMap<String, Vec<u8>>,
     items: &[KeyToPath],
     optional: bool,
-    mode: i32,
+    access: Access,
     kind: &'static str,
 ) -> Result<Files, OperationError> {
-    let file = |data: &[u8], mode: i32| File { data: data.to_vec(), mode: mode as u32, uid: None };
     if items.is_empty() {
-        return Ok(data.iter().map(|(key, value)| (key.clone(), file(value, mode))).collect());
+        return Ok(data.iter().map(|(key, value)| (key.clone(), access.file(value.clone()))).collect());
     }
     let (mut files, mut size) = (Files::new(), Size::default());
     for item in items {
         match data.get(&item.key) {
             Some(value) => {
                 size.add(value.len())?;
-                files.insert(item.path.clone(), file(value, item.mode.unwrap_or(mode)));
+                files.insert(item.path.clone(), access.with(item.mode, item.user).file(value.clone()));
             }
             None if optional => {}
             None => {
@@ -211,7 +232,7 @@ fn config_map(
     name: &str,
     items: &[KeyToPath],
     optional: bool,
-    mode: i32,
+    access: Access,
 ) -> Result<Files, OperationError> {
     let Some(map) = sources.config_maps.get(name) else {
         return if optional {
@@ -222,7 +243,7 @@ fn config_map(
     };
     let texts = map.data.iter().flatten().map(|(k, v)| (k.clone(), v.clone().into_bytes()));
     let binary = map.binary_data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone()));
-    pick(&texts.chain(binary).collect(), items, optional, mode, "config")
+    pick(&texts.chain(binary).collect(), items, optional, access, "config")
 }
 
 fn secret(
@@ -230,7 +251,7 @@ fn secret(
     name: &str,
     items: &[KeyToPath],
     optional: bool,
-    mode: i32,
+    access: Access,
 ) -> Result<Files, OperationError> {
     let Some(secret) = sources.secrets.get(name) else {
         return if optional {
@@ -240,10 +261,15 @@ fn secret(
         };
     };
     let data = secret.data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone())).collect();
-    pick(&data, items, optional, mode, "secret")
+    pick(&data, items, optional, access, "secret")
 }
 
-fn downward(pod: &Pod, items: &[DownwardAPIVolumeFile], mode: i32, node: &NodeFields) -> Result<Files, OperationError> {
+fn downward(
+    pod: &Pod,
+    items: &[DownwardAPIVolumeFile],
+    access: Access,
+    node: &NodeFields,
+) -> Result<Files, OperationError> {
     let (mut files, mut size) = (Files::new(), Size::default());
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
@@ -254,8 +280,7 @@ fn downward(pod: &Pod, items: &[DownwardAPIVolumeFile], mode: i32, node: &NodeFi
             (None, None) => continue,
         };
         size.add(text.len())?;
-        let mode = item.mode.unwrap_or(mode) as u32;
-        files.insert(item.path.clone(), File { data: text.into_bytes(), mode, uid: None });
+        files.insert(item.path.clone(), access.with(item.mode, item.user).file(text));
     }
     Ok(files)
 }
@@ -266,22 +291,24 @@ mod tests {
     use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::json;
 
+    const ACCESS: Access = Access { mode: DEFAULT_MODE, user: None, has_user_fields: true };
+
     #[test]
     fn config_map_volume_files_honor_items_and_modes_and_a_missing_key_or_source_is_an_error() {
         let map: ConfigMap = serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
         let sources = Sources { config_maps: [("m".to_string(), map.into())].into(), ..Default::default() };
         let item = |key: &str| KeyToPath { key: key.into(), path: format!("p/{key}"), mode: Some(0o600), user: None };
-        let all = config_map(&sources, "m", &[], false, 0o644).expect("files");
+        let all = config_map(&sources, "m", &[], false, ACCESS).expect("files");
         assert_eq!(all.keys().collect::<Vec<_>>(), ["a", "b"]);
-        let one = config_map(&sources, "m", &[item("a")], false, 0o644).expect("files");
+        let one = config_map(&sources, "m", &[item("a")], false, ACCESS).expect("files");
         assert_eq!(one.get("p/a").map(|f| f.mode), Some(0o600));
-        let missing = config_map(&sources, "m", &[item("x")], false, 0o644);
+        let missing = config_map(&sources, "m", &[item("x")], false, ACCESS);
         assert_eq!(missing.expect_err("no key").to_string(), "configmap references non-existent config key: x");
         assert_eq!(
-            config_map(&sources, "x", &[], false, 0o644).expect_err("no map").to_string(),
+            config_map(&sources, "x", &[], false, ACCESS).expect_err("no map").to_string(),
             "configmap \"x\" not found"
         );
-        assert_eq!(config_map(&sources, "x", &[], true, 0o644).expect("optional"), Files::new());
+        assert_eq!(config_map(&sources, "x", &[], true, ACCESS).expect("optional"), Files::new());
     }
 
     #[test]
@@ -289,7 +316,39 @@ mod tests {
         let data = BTreeMap::from([("key".to_owned(), vec![0; 1 << 20])]);
         let item = |n: usize| KeyToPath { key: "key".into(), path: n.to_string(), mode: None, user: None };
         let items: Vec<_> = (0..=MAX_MIB).map(item).collect();
-        assert!(pick(&data, &items[1..], false, 0, "config").is_ok());
-        assert!(pick(&data, &items, false, 0, "config").is_err());
+        assert!(pick(&data, &items[1..], false, ACCESS, "config").is_ok());
+        assert!(pick(&data, &items, false, ACCESS, "config").is_err());
+    }
+
+    #[test]
+    fn owner_of_a_file_is_that_of_its_item_or_else_of_its_volume() {
+        let data = BTreeMap::from([("key".to_owned(), Vec::new())]);
+        let items = [("a", None), ("b", Some(7))].map(|(path, user)| KeyToPath {
+            key: "key".into(),
+            path: path.into(),
+            mode: None,
+            user,
+        });
+        let owners = |access: Access, items| {
+            let files = pick(&data, items, false, access.with(None, Some(5)), "config").expect("files");
+            Vec::from_iter(files.values().map(|file| file.uid))
+        };
+        assert_eq!(owners(ACCESS, &items[..]), [Some(5), Some(7)]);
+        assert_eq!(owners(ACCESS, &[]), [Some(5)]);
+        assert_eq!(owners(Access { has_user_fields: false, ..ACCESS }, &items), [None, None]);
+    }
+
+    #[test]
+    fn credential_is_private_to_its_own_user_or_else_to_the_user_of_the_pod() {
+        for (run_as, user, expected) in [
+            (None, None, (0o644, None)),
+            (Some(3), None, (0o600, Some(3))),
+            (Some(3), Some(5), (0o600, Some(5))),
+            (None, Some(5), (0o600, Some(5))),
+        ] {
+            let pod = json!({"spec": {"securityContext": {"runAsUser": run_as}, "containers": [{"name": "c"}]}});
+            let file = ACCESS.with(None, user).private(&serde_json::from_value(pod).expect("a pod")).file("token");
+            assert_eq!((file.mode, file.uid), expected);
+        }
     }
 }

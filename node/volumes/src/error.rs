@@ -58,6 +58,8 @@ pub enum OperationError {
     NoHugePages(String),
     #[error("medium: {0} can't be used if container requests multiple huge page sizes")]
     AmbiguousPageSize(String),
+    #[error("failed to resize volume {volume}: its files may not fit into {bytes} bytes: {source}")]
+    Resize { volume: String, bytes: i64, source: Box<node_core::mounts::MountError> },
     #[error("hostPath type check failed: {} is not a {expected}", path.display())]
     HostPathType { path: PathBuf, expected: &'static str },
     #[error("its path does not respond: check the file server or the program that is mounted there")]

@@ -72,6 +72,7 @@ use request::Request;
 pub use atomic::create_nested_mount_file;
 pub use claims::Published;
 pub use driver::{Amount, Usage};
+pub use empty_dir::Resize;
 pub use error::{OperationError, VolumeError};
 pub use image::{ImageSource, ImageVolume, ImageVolumes, is_read_only_overlay};
 pub use kubelet_dir::leave as unlink_kubelet_dir;
@@ -132,6 +133,7 @@ pub struct Volumes {
     drivers: Arc<Drivers>,
     claims: Arc<Claims>,
     csi_node: Arc<CsiNode>,
+    features: Features,
 }
 
 impl Volumes {
@@ -178,6 +180,7 @@ impl Volumes {
             drivers,
             claims: Arc::new(claims),
             csi_node: Arc::new(CsiNode::new(client, node)),
+            features,
         })
     }
 
@@ -275,6 +278,11 @@ impl Volumes {
             mounted.refresh_at = times.into_iter().flatten().min();
         }
         Ok(mounted)
+    }
+
+    /// Gives the pod's mounted `emptyDir` volumes in memory the sizes that follow from its spec.
+    pub async fn resize(&self, pod: &Pod, node: &NodeFields, which: Resize) -> Result<(), OperationError> {
+        empty_dir::resize(&self.pod_dir(spec::uid(pod)), pod, node.memory_bytes, which).await
     }
 
     /// Tears down all volumes of the pod. Anything that is still mounted afterwards keeps its data, since nothing is removed behind a mount

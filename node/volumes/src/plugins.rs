@@ -26,7 +26,7 @@ const PLUGINS: &[VolumePlugin] = &[
         set_up: |request| Box::pin(host_path::set_up(request)),
     },
     VolumePlugin {
-        name: "empty-dir",
+        name: empty_dir::PLUGIN,
         is: |v| v.empty_dir.is_some(),
         set_up: |request| Box::pin(empty_dir::set_up(request)),
     },

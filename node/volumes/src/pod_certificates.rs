@@ -195,6 +195,6 @@ pub(crate) fn save(
     let files: Files = credentials.iter().map(file).collect();
     let directory = saved_in(pod_dir, volume);
     std::fs::create_dir_all(&directory)?;
-    tmpfs::mount(&directory, None)?;
+    tmpfs::mount(&directory, None, None)?;
     Ok(atomic::write(&directory, &files, None)?)
 }

@@ -1,6 +1,6 @@
 //! The request that a volume plugin gets to set up a volume.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use node_core::fieldref::NodeFields;
@@ -25,8 +25,10 @@ pub(super) struct Request<'a> {
 impl Request<'_> {
     /// The volume's own directory, named as the kubelet names it.
     pub(super) fn directory(&self) -> PathBuf {
-        let pod = self.volumes.pod_dir(node_core::spec::uid(self.pod));
-        let kind = format!("kubernetes.io~{}", self.plugin);
-        pod.join("volumes").join(kind).join(&self.volume.name)
+        directory(&self.volumes.pod_dir(node_core::spec::uid(self.pod)), self.plugin, &self.volume.name)
     }
+}
+
+pub(super) fn directory(pod_dir: &Path, plugin: &str, volume: &str) -> PathBuf {
+    pod_dir.join("volumes").join(format!("kubernetes.io~{plugin}")).join(volume)
 }

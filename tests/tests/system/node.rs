@@ -9,6 +9,7 @@ mod eviction;
 mod full;
 mod gc;
 mod hung_mount;
+mod new_fields;
 mod offline;
 mod pod_certificates;
 mod pods;

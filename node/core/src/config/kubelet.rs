@@ -10,9 +10,10 @@ use std::time::Duration;
 use component_helpers::Quantity;
 
 use super::NodeTaint;
+use crate::sysctls::DefaultSysctls;
 use crate::thresholds::{MinimumReclaim, Thresholds};
 
-/// Reserved quantities by resource name: `cpu`, `memory`, `ephemeral-storage`, `pid`.
+/// Reserved quantities by resource name: `cpu`, `memory`, `ephemeral-storage`, `pid`, `hugepages-SIZE`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Reserved(pub BTreeMap<String, Quantity>);
 
@@ -69,6 +70,7 @@ pub struct KubeletConfig {
     pub external_cloud_provider: bool,
     pub max_pods: u32,
     pub seccomp_default: bool,
+    pub default_pod_sysctls: DefaultSysctls,
     /// The size in bytes at which a container's log file is rotated.
     pub container_log_max_size: u64,
     /// The maximum number of log files per container, including the current file.
@@ -138,6 +140,7 @@ impl Default for KubeletConfig {
             external_cloud_provider: false,
             max_pods: 110,
             seccomp_default: false,
+            default_pod_sysctls: DefaultSysctls::default(),
             container_log_max_size: 10 << 20,
             container_log_max_files: 5,
             container_log_monitor_interval: Duration::from_secs(10),

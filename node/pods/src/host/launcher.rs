@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use dyn_async::dyn_async;
+use features::{Gate, KubernetesVersion};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -166,10 +167,12 @@ impl HostLauncher {
     fn dns(&self) -> ClusterDns {
         let config = &self.config;
         let file = config.resolv_conf.clone().unwrap_or_else(node_network::host_resolv_conf);
+        let families = config.node_ips.iter().filter(|_| config.features.since(KubernetesVersion::V1_38));
         ClusterDns {
             servers: config.cluster_dns.iter().map(ToString::to_string).collect(),
             domain: config.cluster_domain.clone(),
             host: std::fs::read_to_string(file).unwrap_or_default(),
+            fallback: families.map(|ip| net_util::loopback_of(*ip).to_string()).collect(),
         }
     }
 
@@ -178,6 +181,11 @@ impl HostLauncher {
             dns: &self.dns(),
             cgroup_parent: &self.resources.cgroups.pod_parent(pod),
             users: &isolation.users,
+            default_sysctls: self
+                .config
+                .features
+                .enabled(Gate::DefaultPodSysctls)
+                .then_some(&self.config.kubelet.default_pod_sysctls),
         };
         sandbox_config(pod, attempt, &inputs)
     }
@@ -216,7 +224,8 @@ impl HostLauncher {
         let mounted = launch.mounted.clone();
         let sources = self.volumes.sources.get(&pod).await?;
         let fields = NodeFields { pod_ips: launch.pod_ips.clone(), ..self.volumes.node_fields.clone() };
-        Ok(on_own_thread(move || environment(&pod, &container, &sources, &fields, &mounted.paths)).await??)
+        let features = self.config.features;
+        Ok(on_own_thread(move || environment(&pod, &container, &sources, &fields, &mounted.paths, features)).await??)
     }
 
     async fn mounts(

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_cri::v1 as cri;
 use node_runtime::containerd;
-use node_runtime::cri::Cri;
+use node_runtime::cri::{Cri, StatusWithSignal};
 use tonic::Status;
 
 use super::containerd_events;
@@ -61,12 +61,16 @@ impl Runtime for Cri {
         Cri::list_containers(self, labels).await
     }
 
-    async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>, Status> {
-        Cri::container_status(self, id).await
+    async fn container_status(&self, id: &str) -> Result<Option<StatusWithSignal>, Status> {
+        self.container_status_with_signal(id).await
     }
 
-    async fn create_container(&self, request: cri::CreateContainerRequest) -> Result<String, Status> {
-        Cri::create_container(self, request).await
+    async fn create_container(
+        &self,
+        request: cri::CreateContainerRequest,
+        stop_signal: Option<&str>,
+    ) -> Result<String, Status> {
+        self.create_container_with_signal(request, stop_signal).await
     }
 
     async fn start_container(&self, id: &str) -> Result<(), Status> {

@@ -8,7 +8,7 @@ use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Pod;
 use node_core::fieldref::NodeFields;
 use node_core::objects::SourceCache;
-use node_volumes::{ImageVolumes, Mounted, OperationError, VolumeError};
+use node_volumes::{ImageVolumes, Mounted, OperationError, Resize, VolumeError};
 use tokio::sync::Notify;
 
 use crate::interfaces::Volumes;
@@ -46,6 +46,10 @@ impl Volumes for HostVolumes {
             .await
             .map_err(|error| VolumeError { reason: "FailedMount", message: error.to_string() })?;
         self.volumes.set_up(pod, &sources, &self.node_fields).await
+    }
+
+    async fn resize(&self, pod: &Pod, which: Resize) -> Result<(), OperationError> {
+        self.volumes.resize(pod, &self.node_fields, which).await
     }
 
     async fn unmount(&self, uid: &str) -> Result<(), OperationError> {

@@ -8,6 +8,7 @@ mod file;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use features::Features;
 use indexmap::IndexMap;
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, Pod};
 use node_core::fieldref::NodeFields;
@@ -71,6 +72,7 @@ pub(crate) fn environment(
     sources: &Sources,
     node: &NodeFields,
     volumes: &BTreeMap<String, PathBuf>,
+    features: Features,
 ) -> Result<Vec<(String, String)>, EnvError> {
     let services = service_variables(pod, sources);
     let (mut own, mut size) = (Variables::new(), Size::new(pod));
@@ -84,7 +86,7 @@ pub(crate) fn environment(
     for variable in container.env.iter().flatten() {
         let value = match (&variable.value, &variable.value_from) {
             (_, Some(source)) => match &source.file_key_ref {
-                Some(selector) => file::value(selector, volumes)?,
+                Some(selector) => file::value(selector, volumes, features)?,
                 None => from_source(pod, container, variable, source, sources, node)?,
             },
             (value, None) => {
@@ -244,8 +246,14 @@ mod tests {
             json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [container]}}),
         )
         .expect("a pod");
-        let variables =
-            environment(&pod, &spec::containers(&pod)[0], sources, &NodeFields::default(), &BTreeMap::new())?;
+        let variables = environment(
+            &pod,
+            &spec::containers(&pod)[0],
+            sources,
+            &NodeFields::default(),
+            &BTreeMap::new(),
+            Features::NEWEST,
+        )?;
         Ok(variables.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" "))
     }
 
@@ -289,8 +297,14 @@ mod tests {
     fn environment_that_grows_exponentially_by_self_reference_is_rejected() {
         let env = vec![serde_json::json!({"name": "A", "value": "$(A)$(A)"}); 64];
         let container = serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
-        let built =
-            environment(&Pod::default(), &container, &Sources::default(), &NodeFields::default(), &BTreeMap::new());
+        let built = environment(
+            &Pod::default(),
+            &container,
+            &Sources::default(),
+            &NodeFields::default(),
+            &BTreeMap::new(),
+            Features::NEWEST,
+        );
         assert!(matches!(built, Err(EnvError::TooLarge)));
     }
 

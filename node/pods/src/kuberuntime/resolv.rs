@@ -24,6 +24,8 @@ pub struct ClusterDns {
     pub domain: String,
     /// The node's `resolv.conf`.
     pub host: String,
+    /// The nameservers that replace the node's if a pod can use none of those.
+    pub fallback: Vec<String>,
 }
 
 /// Reads `nameserver`, `search` and `options` lines.
@@ -83,7 +85,11 @@ fn unlimited(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
     let mut host = parse(&dns.host);
     if !spec::host_network(pod) {
         // An address such as `fe80::1%eth0` names an interface of the host.
-        host.servers.retain(|server| !server.contains('%'));
+        host.servers.retain(|server| server.parse::<std::net::IpAddr>().is_ok());
+        if host.servers.is_empty() {
+            // Without any, the runtime may copy the node's file.
+            host.servers.clone_from(&dns.fallback);
+        }
     }
     let policy = pod.spec.as_ref().and_then(|s| s.dns_policy.as_deref()).unwrap_or("ClusterFirst");
     let cluster_first = match policy {
@@ -194,8 +200,12 @@ mod tests {
     #[test]
     fn dns_config_follows_the_dns_policy_of_the_pod() {
         let host = "nameserver 9.9.9.9\nsearch lan\noptions edns0\n".to_string();
-        let dns =
-            ClusterDns { servers: vec!["10.43.0.10".into(), "fd43::a".into()], domain: "cluster.local".into(), host };
+        let dns = ClusterDns {
+            servers: vec!["10.43.0.10".into(), "fd43::a".into()],
+            domain: "cluster.local".into(),
+            host,
+            fallback: Vec::new(),
+        };
         let check = |spec: Value, expect: &str| {
             let c = dns_config(&pod(spec), &dns);
             assert_eq!(format!("{:?} {:?} {:?}", c.servers, c.searches, c.options), expect);
@@ -229,5 +239,15 @@ mod tests {
         assert_eq!(config.searches, ["a"]);
         assert_eq!(config.options, ["ndots:2", "edns0"]);
         assert!(exceeded_limits(&pod, &dns)[0].ends_with("search line is: a"));
+    }
+
+    #[test]
+    fn pod_that_can_use_no_nameserver_of_the_node_gets_the_fallback() {
+        let host = "nameserver fe80::1%3\nnameserver wrong".into();
+        let dns = ClusterDns { host, fallback: vec!["127.0.0.1".into()], ..Default::default() };
+        for (host_network, expected) in [(false, "127.0.0.1"), (true, "fe80::1%3 wrong")] {
+            let pod = serde_json::json!({"spec": {"dnsPolicy": "Default", "hostNetwork": host_network}});
+            assert_eq!(dns_config(&serde_json::from_value(pod).expect("a pod"), &dns).servers.join(" "), expected);
+        }
     }
 }

@@ -4,7 +4,7 @@
 
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, SELinuxOptions, SeccompProfile};
-use node_core::sysctls::normal_name;
+use node_core::sysctls::{DefaultSysctls, normal_name};
 use node_core::{labels, requirements, spec};
 use node_runtime::logs::log_directory;
 
@@ -17,6 +17,7 @@ pub struct SandboxInputs<'a> {
     pub(crate) cgroup_parent: &'a str,
     /// The pod's user namespace.
     pub(crate) users: &'a cri::UserNamespace,
+    pub(crate) default_sysctls: Option<&'a DefaultSysctls>,
 }
 
 /// Builds the CRI configuration of the pod's sandbox for the creation attempt number `attempt`.
@@ -127,6 +128,7 @@ fn linux(pod: &Pod, inputs: &SandboxInputs<'_>) -> cri::LinuxPodSandboxConfig {
     let mut workload = pod.clone();
     let overhead = workload.spec.as_mut().and_then(|s| s.overhead.take());
     let sum = requirements::pod_resources(&workload);
+    let own_sysctls = context.sysctls.iter().flatten().map(|s| (normal_name(&s.name), s.value.clone()));
     cri::LinuxPodSandboxConfig {
         cgroup_parent: inputs.cgroup_parent.into(),
         security_context: Some(cri::LinuxSandboxSecurityContext {
@@ -148,7 +150,7 @@ fn linux(pod: &Pod, inputs: &SandboxInputs<'_>) -> cri::LinuxPodSandboxConfig {
             }),
             ..Default::default()
         }),
-        sysctls: context.sysctls.iter().flatten().map(|s| (normal_name(&s.name), s.value.clone())).collect(),
+        sysctls: inputs.default_sysctls.into_iter().flat_map(|all| all.of(pod)).chain(own_sysctls).collect(),
         resources: Some(cri::LinuxContainerResources {
             cpu_period: requirements::CPU_PERIOD_US,
             cpu_shares: requirements::cpu_shares(sum.cpu_request),
@@ -181,7 +183,12 @@ mod tests {
             "spec": {"hostPID": true, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]}]}}))
         .expect("a pod");
         let users = cri::UserNamespace::default();
-        let inputs = SandboxInputs { dns: &ClusterDns::default(), cgroup_parent: "/kubepods/podu", users: &users };
+        let inputs = SandboxInputs {
+            dns: &ClusterDns::default(),
+            cgroup_parent: "/kubepods/podu",
+            users: &users,
+            default_sysctls: None,
+        };
         let config = sandbox_config(&pod, 2, &inputs);
         assert_eq!(config.log_directory, "/var/log/pods/n_p_u");
         assert_eq!(config.labels.get(labels::POD_UID).map(String::as_str), Some("u"));
@@ -190,5 +197,15 @@ mod tests {
         let namespaces = namespaces(&pod, &users);
         assert_eq!(namespaces.pid(), cri::NamespaceMode::Node);
         assert_eq!(namespaces.network(), cri::NamespaceMode::Pod);
+    }
+
+    #[test]
+    fn sysctls_of_the_pod_override_the_defaults_of_the_node() {
+        let pod = json!({"spec": {"securityContext": {"sysctls": [{"name": "net/a", "value": "pod"}]}}});
+        let defaults = DefaultSysctls::new(["net.a", "net.b"].map(|name| (name.into(), "node".into()))).expect("names");
+        let (dns, users) = (&ClusterDns::default(), &cri::UserNamespace::default());
+        let inputs = SandboxInputs { dns, cgroup_parent: "", users, default_sysctls: Some(&defaults) };
+        let config = linux(&serde_json::from_value(pod).expect("a pod"), &inputs);
+        assert_eq!(json!(config.sysctls), json!({"net.a": "pod", "net.b": "node"}));
     }
 }

@@ -49,6 +49,7 @@ fn container(notation: &str) -> Container {
         pod_restarts: 0,
         log_path: String::new(),
         user: None,
+        stop_signal: None,
     }
 }
 

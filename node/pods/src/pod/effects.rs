@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use node_core::spec;
 
@@ -13,11 +14,35 @@ use super::restart_all;
 use super::worker::{Interrupted, Worker};
 use crate::planted::Fault;
 
+/// A container that is killed while its pod goes on.
+struct Restart {
+    id: String,
+    name: String,
+    reason: KillReason,
+    message: String,
+}
+
+impl Restart {
+    /// Returns the kill of an action, unless it is part of an ordered stop of all the pod's containers.
+    fn of(action: &Action) -> Option<Restart> {
+        let Action::Kill { id, name, reason, message } = action.clone() else {
+            return None;
+        };
+        (!matches!(reason, KillReason::Replaced | KillReason::RestartAll)).then_some(Restart {
+            id,
+            name,
+            reason,
+            message,
+        })
+    }
+}
+
 impl Worker {
     /// Performs the actions in `steps` in order, and stops early if the rest depend on observing the pod's state again. Returns whether any
     /// action changed something.
     pub(super) async fn effects(&mut self, pod: &Arc<Pod>, steps: Vec<Action>) -> Result<bool, Interrupted> {
         let (runtime, mut acted) = (self.deps.runtime.clone(), false);
+        let mut restarts: Vec<_> = steps.iter().filter_map(Restart::of).collect();
         for step in steps {
             acted |= match step {
                 Action::CreateSandbox { attempt } => self.create_sandbox(pod, attempt).await?,
@@ -31,11 +56,12 @@ impl Worker {
                 Action::RemoveSandbox { id } => succeeded("remove the sandbox", runtime.remove_sandbox(&id).await),
                 Action::RemoveContainer { id } => self.remove_container(pod, &id).await,
                 Action::Kill { reason: KillReason::Replaced, .. } => return self.empty_sandbox(pod).await,
-                Action::Kill { id, name, reason, message } => {
-                    self.record_kill(pod, &id, &name, reason);
-                    let killer = self.killer(pod, grace(pod, &name, reason));
-                    self.wait(pod, killer.one(&id, &name, &message)).await?
+                Action::Kill { id, name, reason: reason @ KillReason::RestartAll, message } => {
+                    self.kill_together(pod, vec![Restart { id, name, reason, message }]).await?
                 }
+                // The first of them stands for all, so that their grace periods do not add up.
+                Action::Kill { .. } if restarts.is_empty() => false,
+                Action::Kill { .. } => self.kill_together(pod, std::mem::take(&mut restarts)).await?,
                 Action::PostStart { id, name } => self.post_start(pod, &id, &name).await?,
                 Action::Resize => self.resize(pod).await,
                 // One at a time, so that the status shows each as soon as it runs; but those that restart together start together.
@@ -63,6 +89,17 @@ impl Worker {
     pub(super) fn killer<'a>(&self, pod: &'a Pod, grace_seconds: i64) -> Killer<'a> {
         let (deps, hooks) = (self.deps.clone(), self.pre_stop_hooks.clone());
         Killer::new(deps, pod, self.pod_ip(pod), hooks, grace_seconds)
+    }
+
+    /// Kills containers at the same time, each within its own grace period. Returns whether any of them is dead.
+    async fn kill_together(&mut self, pod: &Pod, all: Vec<Restart>) -> Result<bool, Interrupted> {
+        for one in &all {
+            self.record_kill(pod, &one.id, &one.name, one.reason);
+        }
+        let killers: Vec<_> = all.iter().map(|one| self.killer(pod, grace(pod, &one.name, one.reason))).collect();
+        let kills: Vec<_> =
+            killers.iter().zip(&all).map(|(killer, one)| killer.one(&one.id, &one.name, &one.message)).collect();
+        Ok(self.wait(pod, join_all(kills)).await?.contains(&true))
     }
 
     /// Stops all containers of a sandbox that is being replaced, in the same way as when the pod terminates. Returns whether all of them

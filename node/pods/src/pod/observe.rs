@@ -10,6 +10,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::jiff::Timestamp;
 use node_core::{labels, spec};
+use node_runtime::cri::StatusWithSignal;
 
 use crate::interfaces::Dependencies;
 use crate::observed::{Container, Sandbox, State};
@@ -106,10 +107,10 @@ impl Observer {
         if let Some(cached) = self.dead.get(&item.id) {
             return Ok(Some(cached.clone()));
         }
-        let Some(status) = self.deps.runtime.container_status(&item.id).await? else {
+        let Some(StatusWithSignal { status, stop_signal }) = self.deps.runtime.container_status(&item.id).await? else {
             return Ok(None);
         };
-        let mut container = Container::from_cri(&status, &item.pod_sandbox_id);
+        let mut container = Container { stop_signal, ..Container::from_cri(&status, &item.pod_sandbox_id) };
         if container.state == State::Exited {
             if let Some(message) = termination_message(&status).filter(|m| !m.is_empty()) {
                 if !container.message.is_empty() {
@@ -148,6 +149,7 @@ fn from_status(status: &ContainerStatus) -> Option<Container> {
         name: status.name.clone(),
         image: status.image.clone(),
         image_id: status.image_id.clone(),
+        stop_signal: status.stop_signal.clone(),
         restart_count: status.restart_count.try_into().ok()?,
         state,
         started_at,

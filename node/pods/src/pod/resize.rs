@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 
 use component_helpers::resource::{Field, Options, pod_total};
 use corev1_helpers::TypedPod;
-use k8s_openapi::api::core::v1::{Container as Spec, Pod, PodCondition, PodStatus, ResourceRequirements};
+use k8s_openapi::api::core::v1::{
+    Container as Spec, EmptyDirVolumeSource, Pod, PodCondition, PodStatus, ResourceRequirements,
+};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use node_core::error::aggregate;
 use node_core::requirements::{Amounts, amounts, pod_resources};
@@ -51,13 +53,14 @@ fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amoun
     (desired != has || is_unconfirmed).then_some((desired, has))
 }
 
-/// Returns whether the pod-level resources (KEP-5419) differ from those that were last applied to the pod's cgroup.
+/// Returns whether the pod-level resources (KEP-5419) differ from those that were last applied to the pod's cgroup, or whether
+/// the pod's volumes in memory need new sizes.
 fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
     let has = observed.resize.actuated.get(POD_LEVEL);
-    has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
+    observed.resize.has_outdated_volumes || has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
 }
 
-/// Adds `Action::Resize` to `actions` if the pod-level resources have changed and the pod's cgroup must be updated. It adds nothing while a
+/// Adds `Action::Resize` to `actions` if the pod's cgroup or its volumes in memory must be updated. It adds nothing while a
 /// running container still needs its own resize. Call it before adding any action that starts a container.
 pub(super) fn decide_pod(pod: &Pod, observed: &Observed, actions: &mut Vec<Action>) {
     if is_pod_outdated(pod, observed) && outdated(pod, observed).is_empty() {
@@ -164,6 +167,8 @@ enum ResizeError {
     Memory(Vec<MemoryError>),
     #[error("{}", .0.message())]
     Runtime(tonic::Status),
+    #[error(transparent)]
+    Volume(#[from] node_volumes::OperationError),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -223,6 +228,8 @@ struct Summary<'a> {
     init_containers: Vec<ContainerResources<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     containers: Vec<ContainerResources<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    volumes: Vec<MemoryVolume<'a>>,
     generation: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a str>,
@@ -232,6 +239,13 @@ struct Summary<'a> {
 struct ContainerResources<'a> {
     name: &'a str,
     resources: ResourceRequirements,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct MemoryVolume<'a> {
+    name: &'a str,
+    empty_dir: &'a EmptyDirVolumeSource,
 }
 
 fn named(containers: &[Spec]) -> Vec<ContainerResources<'_>> {
@@ -250,6 +264,7 @@ fn event(what: &str, pod: &Pod, generation: i64, error: Option<&str>) -> String 
     let summary = Summary {
         init_containers: named(spec::init_containers(pod)),
         containers: named(spec::containers(pod)),
+        volumes: spec::memory_volumes(pod).map(|(name, empty_dir)| MemoryVolume { name, empty_dir }).collect(),
         generation,
         error,
     };

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use features::Gate;
 use k8s_cri::v1::CreateContainerRequest;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -129,8 +130,18 @@ impl Worker {
         }
         self.remove_unstarted(name).await?;
         self.actuated(pod, launch.container);
-        let id = deps.runtime.create_container(request).await.map_err(not_created)?;
+        let signal = launch.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.as_deref());
+        let signal = signal.filter(|_| deps.facts.features.enabled(Gate::ContainerStopSignals));
+        let id = deps.runtime.create_container(request, signal).await.map_err(not_created)?;
         deps.recorder.normal(pod, Some(name), "Created", "Container created");
+        if let Some(signal) = signal
+            && let Ok(Some(created)) = deps.runtime.container_status(&id).await
+            && created.stop_signal.is_none()
+        {
+            let message =
+                format!("The container runtime ignores the stop signal {signal}: containerd supports it since 2.3");
+            deps.recorder.warning(pod, Some(name), "StopSignalIgnored", message);
+        }
         if self.desired.borrow().stopping() {
             return Err(NotStarted::Interrupted);
         }

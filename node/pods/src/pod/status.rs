@@ -3,6 +3,7 @@
 //!
 //! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
+use features::Gate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
@@ -225,6 +226,9 @@ fn container_status(
         }),
         allocated_resources: latest.and(container.resources.as_ref()).and_then(|r| r.requests.clone()),
         user: latest.and_then(user),
+        stop_signal: latest
+            .filter(|_| facts.features.enabled(Gate::ContainerStopSignals))
+            .and_then(|c| c.stop_signal.clone()),
         volume_mounts: volume_mounts(container, observed.recursive_read_only),
         ..Default::default()
     }

@@ -28,6 +28,7 @@ fn container(name: &str, state: State, exit_code: i32) -> Container {
         pod_restarts: 0,
         log_path: String::new(),
         user: None,
+        stop_signal: None,
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! Upstream: `pkg/kubelet/status/status_manager.go`.
 
+mod evaluation;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod,
 use node_core::{metrics, spec};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
@@ -112,7 +115,7 @@ impl Task {
     async fn run(mut self, mut statuses: watch::Receiver<Option<Arc<PodStatus>>>) {
         let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY_DELAY);
         let mut closed = false;
-        let mut accepted = None;
+        let (mut accepted, mut evaluation_expiry) = (None, None);
         loop {
             if self.follow_object() {
                 accepted = None;
@@ -150,8 +153,14 @@ impl Task {
             if closed {
                 return;
             }
+            let expiry = evaluation_expiry.unwrap_or_else(|| Instant::now() + evaluation::LIFETIME);
+            evaluation_expiry = evaluation::is_completed(&self.written).then_some(expiry);
             tokio::select! {
                 biased;
+                () = sleep_until(expiry), if evaluation_expiry.is_some() => {
+                    let removed = Box::pin(self.send(json!({"conditions": [evaluation::removal()]}))).await;
+                    evaluation_expiry = removed.is_err().then(|| Instant::now() + MAX_RETRY_DELAY);
+                }
                 changed = statuses.changed() => if changed.is_err() { return },
                 () = self.changed_by_others() => accepted = None,
             }
@@ -251,6 +260,11 @@ pub(super) fn patch(from: &PodStatus, to: &PodStatus) -> Option<Value> {
             }
         }
     }
+    if evaluation::is_outdated(from, to)
+        && let Value::Array(conditions) = out.entry("conditions").or_insert_with(|| json!([]))
+    {
+        conditions.push(evaluation::removal());
+    }
     for key in ["reason", "message", "initContainerStatuses"] {
         if old.contains_key(key) && !new.contains_key(key) {
             out.insert(key.into(), Value::Null);
@@ -319,7 +333,7 @@ mod tests {
     use futures::stream::BoxStream;
     use k8s_openapi::api::core::v1::{Node, PersistentVolume};
     use kube::runtime::watcher;
-    use tokio::time::{Instant, sleep};
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -373,6 +387,20 @@ mod tests {
         assert_eq!(written(false, 200).await, "Pending 0, Running 100, Succeeded 300");
         assert_eq!(written(true, 200).await, "Pending 0, Succeeded 300");
         assert_eq!(written(true, 5000).await, "Pending 0, Running 1100, Succeeded 5100");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn evaluation_of_a_resize_that_stays_deferred_is_removed_after_three_minutes() {
+        let conditions = json!([{"type": "PodResizePending", "status": "True", "reason": "Deferred"},
+            {"type": "SchedulerEvaluationCompleted", "status": "True", "reason": "DeferredPodResize"}]);
+        let pod = json!({"metadata": {"uid": "u"}, "status": {"conditions": conditions}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let (api, object) = (Arc::new(Phases::default()), watch::Sender::new(Some(Arc::new(pod.clone()))));
+        let (writer, begun) = (StatusWriter::start(api.clone(), &pod, object.subscribe()), Instant::now());
+        writer.write(Arc::new(pod.status.expect("a status")));
+        sleep(Duration::from_secs(200)).await;
+        let patches = api.0.lock().clone();
+        assert_eq!(patches, [(begun + evaluation::LIFETIME, status(json!({"conditions": [evaluation::removal()]})))]);
     }
 
     fn status(value: Value) -> PodStatus {

@@ -33,6 +33,7 @@ impl Worker {
     pub(super) async fn terminate(&mut self, desired: &Desired) -> Next {
         let pod = &with_resources(&desired.pod, &self.deps.allocations.allocate(&desired.pod).0.allocated);
         self.observed.terminating = true;
+        self.observed.resize.pending = None;
         if !self.stop_all(pod, desired.gone).await {
             return self.kill_later();
         }
@@ -75,6 +76,7 @@ impl Worker {
         if self.observed.finished {
             return Next::Wait(None);
         }
+        self.observed.resize.pending = None;
         // The kill does not wait for a busy disk.
         let record = self.record(pod);
         let (is_recorded, is_stopped) = tokio::join!(record, self.stop_all(pod, false));

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use features::Features;
+use features::{Features, Gate};
 use k8s_openapi::api::core::v1::{Container, Probe};
 use node_core::fieldref::quote;
 use tonic::Code;
@@ -12,8 +12,8 @@ use tonic::Code;
 use crate::interfaces::Runtime;
 use crate::kuberuntime::expand::expand_static;
 use crate::planted::Fault;
-use crate::probes::http_get;
 use crate::probes::http_get::{Response, Target};
+use crate::probes::{grpc_health, http_get};
 
 /// The `User-Agent` of the requests of probes.
 pub(super) fn user_agent(features: Features) -> String {
@@ -54,8 +54,9 @@ pub(super) async fn check(
         return exec(runtime, id, command, limit).await;
     }
     if let Some(action) = &probe.http_get {
+        let h2c = action.protocol.as_deref() == Some("HTTP2") && features.enabled(Gate::H2CContainerProbe);
         return match Target::new(container, action, pod_ip) {
-            Some(target) => http(&target, limit, features).await,
+            Some(target) => http(&target.with_h2c(h2c), limit, features).await,
             None => Outcome::Unknown("invalid port".into()),
         };
     }
@@ -70,7 +71,9 @@ pub(super) async fn check(
         let Ok(port) = u16::try_from(action.port) else {
             return Outcome::Unknown("invalid port".into());
         };
-        return grpc(pod_ip, port, action.service.clone().unwrap_or_default(), limit, features).await;
+        let tls = action.mode.as_deref() == Some("TLS") && features.enabled(Gate::GRPCContainerProbeTLS);
+        let service = action.service.clone().unwrap_or_default();
+        return grpc(grpc_health::Target { host: pod_ip, port, service, tls }, limit, features).await;
     }
     Outcome::Unknown(format!("missing probe handler for container {}", container.name))
 }
@@ -114,14 +117,17 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
     }
 }
 
-async fn grpc(host: &str, port: u16, service: String, limit: Duration, features: Features) -> Outcome {
-    match tokio::time::timeout(limit, crate::probes::grpc_health::check(host, port, service, features)).await {
+async fn grpc(target: grpc_health::Target<'_>, limit: Duration, features: Features) -> Outcome {
+    match tokio::time::timeout(limit, target.check(features)).await {
         Ok(Ok("SERVING")) => Outcome::Success,
         Ok(Ok(status)) => Outcome::Failure(format!("service unhealthy (responded with {status:?})")),
         Ok(Err(error)) => Outcome::Failure(error.to_string()),
-        Err(_) => Outcome::Failure(format!("timeout: failed to connect service \"{host}:{port}\" within {limit:?}")),
+        Err(_) => Outcome::Failure(format!("timeout: health rpc did not complete within {limit:?}")),
     }
 }
+
+#[cfg(test)]
+mod http2_tests;
 
 #[cfg(test)]
 mod tests {

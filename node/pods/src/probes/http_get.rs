@@ -87,6 +87,8 @@ pub struct Response {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     https: bool,
+    /// Whether a request without TLS uses HTTP/2, with prior knowledge.
+    h2c: bool,
     host: String,
     port: u16,
     path: String,
@@ -116,6 +118,7 @@ impl Target {
         let path = utf8_percent_encode(path, ESCAPED).to_string();
         Some(Target {
             https: action.scheme.as_deref().is_some_and(|s| s.eq_ignore_ascii_case("https")),
+            h2c: false,
             host: action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_string()),
             port: port(container, &action.port)?,
             path: if path.starts_with('/') { path } else { format!("/{path}") },
@@ -123,10 +126,17 @@ impl Target {
         })
     }
 
+    pub(super) fn with_h2c(self, h2c: bool) -> Target {
+        Target { h2c, ..self }
+    }
+
     /// Returns the target's URL, as messages show it.
     pub fn url(&self) -> String {
-        let scheme = if self.https { "https" } else { "http" };
-        format!("{scheme}://{}{}", self.authority(), self.path)
+        format!("{}://{}{}", self.scheme(), self.authority(), self.path)
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.https { "https" } else { "http" }
     }
 
     /// Returns this HTTP request target with plain HTTP instead of HTTPS. The `Authorization` header is removed, so that it is not sent
@@ -185,6 +195,8 @@ impl Target {
                 Some(b"h2") => send::http2(tls, self.request(user_agent, Version::HTTP_2)?).await?,
                 _ => send::http1(tls, self.request(user_agent, Version::HTTP_11)?).await?,
             }
+        } else if self.h2c {
+            send::http2(tcp, self.request(user_agent, Version::HTTP_2)?).await?
         } else {
             send::http1(tcp, self.request(user_agent, Version::HTTP_11)?).await?
         };
@@ -199,7 +211,7 @@ impl Target {
         let host = own("Host").filter(|host| !host.is_empty());
         let host = host.unwrap_or_else(|| self.authority());
         let mut request = match version {
-            Version::HTTP_2 => http::Request::get(format!("https://{host}{}", self.path)),
+            Version::HTTP_2 => http::Request::get(format!("{}://{host}{}", self.scheme(), self.path)),
             _ => http::Request::get(&self.path).header("Host", host).header("Connection", "close"),
         };
         for (name, default) in [("User-Agent", user_agent), ("Accept", "*/*")] {

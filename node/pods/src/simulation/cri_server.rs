@@ -203,13 +203,13 @@ async fn container_call(world: &World, method: &str, message: Bytes) -> Result<V
             let id = decode::<cri::ContainerStatusRequest>(message).container_id;
             let status = world.container_status(&id).await?;
             let response = cri::ContainerStatusResponse {
-                status: Some(status.ok_or_else(|| Status::not_found(id))?),
+                status: Some(status.ok_or_else(|| Status::not_found(id))?.status),
                 ..Default::default()
             };
             Ok(response.encode_to_vec())
         }
         "CreateContainer" => {
-            let container_id = world.create_container(decode(message)).await?;
+            let container_id = world.create_container(decode(message), None).await?;
             Ok(cri::CreateContainerResponse { container_id }.encode_to_vec())
         }
         "StartContainer" => {

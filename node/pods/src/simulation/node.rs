@@ -13,7 +13,7 @@ use node_core::{labels, spec};
 use node_resources::cgroups::CgroupError;
 use node_resources::devices::DeviceError;
 use node_runtime::images::pull::PullBackoff;
-use node_volumes::{Mounted, OperationError, VolumeError};
+use node_volumes::{Mounted, OperationError, Resize, VolumeError};
 use tokio::sync::Notify;
 
 use super::world::World;
@@ -71,6 +71,10 @@ impl Volumes for World {
         }
         state.subject(spec::uid(pod)).mounted_by = Some(state.run);
         Ok(Mounted { refresh_at: Some(state.now() + TOKEN_LIFETIME), ..Default::default() })
+    }
+
+    async fn resize(&self, _: &Pod, _: Resize) -> Result<(), OperationError> {
+        Ok(self.transit().await?)
     }
 
     async fn unmount(&self, uid: &str) -> Result<(), OperationError> {

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_cri::v1::{self as cri, ContainerState, PodSandboxState};
 use node_core::labels::POD_UID;
+use node_runtime::cri::StatusWithSignal;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -160,11 +161,12 @@ impl Runtime for World {
         .await
     }
 
-    async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>, Status> {
-        self.read(|state| state.processes.get(id).filter(|p| !p.is_removed).map(|p| p.status.clone())).await
+    async fn container_status(&self, id: &str) -> Result<Option<StatusWithSignal>, Status> {
+        let status = |p: &Process| StatusWithSignal { status: p.status.clone(), stop_signal: None };
+        self.read(|state| state.processes.get(id).filter(|p| !p.is_removed).map(status)).await
     }
 
-    async fn create_container(&self, request: cri::CreateContainerRequest) -> Result<String, Status> {
+    async fn create_container(&self, request: cri::CreateContainerRequest, _: Option<&str>) -> Result<String, Status> {
         let (sandbox, config) = (request.pod_sandbox_id, request.config.unwrap_or_default());
         let cri::ContainerMetadata { name, attempt } = config.metadata.unwrap_or_default();
         let uid = config.labels[POD_UID].clone();

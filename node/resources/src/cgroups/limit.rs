@@ -19,6 +19,8 @@ pub(super) enum Limit {
     Memory(Option<u64>),
     /// The memory usage in bytes above which the kernel throttles. Only cgroup v2 has it.
     MemoryHigh(Option<u64>),
+    /// The swap limit, in bytes. Only cgroup v2 has it.
+    Swap(Option<u64>),
     Pids(Option<u64>),
 }
 
@@ -26,7 +28,7 @@ impl Limit {
     pub(super) fn controller(self) -> &'static str {
         match self {
             Limit::Shares(_) | Limit::Quota(_) => "cpu",
-            Limit::Memory(_) | Limit::MemoryHigh(_) => "memory",
+            Limit::Memory(_) | Limit::MemoryHigh(_) | Limit::Swap(_) => "memory",
             Limit::Pids(_) => "pids",
         }
     }
@@ -40,6 +42,7 @@ impl Limit {
             (Limit::Memory(_), true) => "memory.max",
             (Limit::Memory(_), false) => "memory.limit_in_bytes",
             (Limit::MemoryHigh(_), _) => "memory.high",
+            (Limit::Swap(_), _) => "memory.swap.max",
             (Limit::Pids(_), _) => "pids.max",
         }
     }
@@ -51,7 +54,11 @@ impl Limit {
             // Weights are 1 to 10000 where shares are 2 to 262144.
             Limit::Shares(shares) if unified => Some(1 + shares.saturating_sub(2) * 9999 / 262_142),
             Limit::Shares(shares) => Some(shares),
-            Limit::Quota(value) | Limit::Memory(value) | Limit::MemoryHigh(value) | Limit::Pids(value) => value,
+            Limit::Quota(value)
+            | Limit::Memory(value)
+            | Limit::MemoryHigh(value)
+            | Limit::Swap(value)
+            | Limit::Pids(value) => value,
         }
     }
 
@@ -71,7 +78,7 @@ impl Limit {
     /// Returns whether the value `found` in the cgroup file matches this limit.
     pub(super) fn holds(self, unified: bool, found: Option<u64>) -> bool {
         match (self, found) {
-            (Limit::Memory(Some(bytes)) | Limit::MemoryHigh(Some(bytes)), Some(found)) => {
+            (Limit::Memory(Some(bytes)) | Limit::MemoryHigh(Some(bytes)) | Limit::Swap(Some(bytes)), Some(found)) => {
                 bytes.abs_diff(found) < LARGEST_PAGE
             }
             _ => self.value(unified) == found,
@@ -97,6 +104,7 @@ impl Limit {
             (Limit::Memory(_), true) => ("MemoryMax", value),
             (Limit::Memory(_), false) => ("MemoryLimit", value),
             (Limit::MemoryHigh(_), _) => ("MemoryHigh", value),
+            (Limit::Swap(_), _) => ("MemorySwapMax", value),
             (Limit::Pids(_), _) => ("TasksMax", value),
         }
     }
@@ -123,6 +131,7 @@ mod tests {
             (Limit::Quota(Some(5000)), true, "cpu.max 5000 100000", ("CPUQuotaPerSecUSec", 50_000)),
             (Limit::Memory(None), true, "memory.max max", ("MemoryMax", none)),
             (Limit::Memory(Some(7)), false, "memory.limit_in_bytes 7", ("MemoryLimit", 7)),
+            (Limit::Swap(Some(0)), true, "memory.swap.max 0", ("MemorySwapMax", 0)),
             (Limit::Pids(None), false, "pids.max max", ("TasksMax", none)),
         ] {
             let text = limit.text(unified);

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which reserves nothing by default.
 
+use std::collections::BTreeMap;
+
 use node_core::config::{AgentConfig, CpuManagerPolicy, KubeletConfig, Reserved};
 use node_core::thresholds::Signal;
 
@@ -169,6 +171,16 @@ pub fn allocatable(machine: &Machine, config: &AgentConfig) -> (u64, u64, u64) {
     )
 }
 
+/// Returns the bytes in huge pages that pods may have, by page size.
+pub fn allocatable_huge_pages(machine: &Machine, config: &KubeletConfig) -> BTreeMap<String, u64> {
+    let left = |(size, bytes): (&String, &u64)| {
+        let name = format!("hugepages-{size}");
+        let reserved = [&config.system_reserved, &config.kube_reserved].into_iter().filter_map(|all| all.value(&name));
+        (size.clone(), reserved.fold(*bytes, u64::saturating_sub))
+    };
+    machine.huge_pages.iter().map(left).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use component_helpers::Quantity;
@@ -227,5 +239,13 @@ mod tests {
         let error = Reservations::new(&config, machine(2), false).check(machine(2));
         let text = error.expect_err("nothing is left").to_string();
         assert!(text.contains("reserve 2097152 bytes of memory"), "{text}");
+    }
+
+    #[test]
+    fn reserved_huge_pages_are_not_allocatable() {
+        let sizes = |small, large| BTreeMap::from([("2Mi".to_owned(), small * MI), ("1Gi".to_owned(), large * MI)]);
+        let machine = Machine { huge_pages: sizes(64, 1024), ..Default::default() };
+        let config = config(&[("hugepages-2Mi", "8Mi"), ("hugepages-1Gi", "2Gi")], &[("hugepages-2Mi", "2Mi")]);
+        assert_eq!(allocatable_huge_pages(&machine, &config), sizes(54, 0));
     }
 }

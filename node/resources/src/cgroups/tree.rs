@@ -48,7 +48,7 @@ impl Tree {
         self.directory("memory", path).is_dir()
     }
 
-    fn file(&self, path: &str, limit: Limit) -> PathBuf {
+    pub(super) fn file(&self, path: &str, limit: Limit) -> PathBuf {
         let directory = self.directory(limit.controller(), path);
         directory.join(limit.file(self.unified))
     }

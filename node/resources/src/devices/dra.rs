@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use features::{Features, Gate};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::Api;
@@ -53,6 +54,8 @@ pub enum ClaimError {
     NotAllocated(String),
     #[error("device {device} is still prepared for ResourceClaim {claim} (previous pod force-deleted?)")]
     InUse { device: String, claim: String },
+    #[error("ResourceClaim {0} skips node operations, and the feature gate DRAOptionalNodeOperations is off")]
+    SkipsDisabled(String),
     #[error("DRA driver {0} is not registered")]
     NotRegistered(String),
     #[error("{method}: {}", describe(status))]
@@ -71,16 +74,24 @@ pub(super) struct Dra {
     drivers: Arc<Drivers>,
     claims: Mutex<Claims>,
     checkpoint: Checkpoint,
+    features: Features,
 }
 
 impl Dra {
-    pub(super) fn load(directory: &Path, boot_id: &str, client: kube::Client, changes: watch::Sender<()>) -> Dra {
+    pub(super) fn load(
+        directory: &Path,
+        boot_id: &str,
+        client: kube::Client,
+        features: Features,
+        changes: watch::Sender<()>,
+    ) -> Dra {
         let checkpoint = Checkpoint { path: directory.join(CHECKPOINT), boot_id: boot_id.into() };
         Dra {
             client,
             drivers: Arc::new(Drivers::new(changes)),
             claims: Mutex::new(checkpoint.load(Claims::forget_preparation)),
             checkpoint,
+            features,
         }
     }
 
@@ -115,7 +126,10 @@ impl Dra {
                 object.map_err(|error| ClaimError::Fetch { claim: reference.name.into(), source: Box::new(error) })?;
             reference.check(pod, &object)?;
             let claim = Claim::of(&object)?;
-            for driver in claim.drivers.keys() {
+            if claim.skips_any() && !self.features.enabled(Gate::DRAOptionalNodeOperations) {
+                return Err(ClaimError::SkipsDisabled(claim.name));
+            }
+            for driver in claim.preparing_drivers() {
                 self.drivers.get(driver)?;
             }
             new.push(claim);
@@ -165,7 +179,7 @@ impl Dra {
         let _guards = lock_all(claims).await;
         let batches = by_driver(claims, |claim| {
             let is_last = self.claims.lock().begin_unprepare(&claim.uid, uid);
-            claim.drivers.keys().filter(|_| is_last).cloned().collect()
+            claim.unpreparing_drivers().filter(|_| is_last).cloned().collect()
         });
         self.checkpoint.save_or_warn(&*self.claims.lock());
         let (mut failed, mut outcome) = (BTreeSet::new(), Ok(()));

@@ -10,7 +10,7 @@ use axum::extract::State;
 use component_helpers::{Quantity, QuantityFormat, format_duration};
 use jiff::SignedDuration;
 use k8s_openapi::jiff;
-use node_core::config::{AgentConfig, Pem, fixed};
+use node_core::config::{AgentConfig, Pem, Reserved, fixed};
 use node_resources::cgroups::Driver;
 use node_resources::cgroups::reserved::Reserve;
 use node_runtime::cri;
@@ -25,8 +25,8 @@ pub(super) async fn handle(State(context): State<Context>) -> Json<Value> {
     let mut shown = describe(&deps.config, node.pod_cidr_text().as_deref());
     // These defaults depend on the machine.
     let settings = deps.cgroups.settings();
-    shown["systemReserved"] = resources(settings.reservations.system);
-    shown["kubeReserved"] = resources(settings.reservations.kube);
+    shown["systemReserved"] = resources(settings.reservations.system, &deps.config.kubelet.system_reserved);
+    shown["kubeReserved"] = resources(settings.reservations.kube, &deps.config.kubelet.kube_reserved);
     shown["podPidsLimit"] = settings.pod_pids.map_or(json!(-1), Value::from);
     shown["cgroupDriver"] = match deps.cgroups.driver() {
         Driver::Cgroupfs => "cgroupfs".into(),
@@ -35,7 +35,7 @@ pub(super) async fn handle(State(context): State<Context>) -> Json<Value> {
     Json(json!({"kubeletconfig": shown}))
 }
 
-fn resources(reserve: Reserve) -> Value {
+fn resources(reserve: Reserve, configured: &Reserved) -> Value {
     let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let bytes = |value| Quantity::from_integer(signed(value), QuantityFormat::BinarySi);
     let millis = |value| Quantity::from_milli(signed(value), QuantityFormat::DecimalSi);
@@ -46,7 +46,9 @@ fn resources(reserve: Reserve) -> Value {
         ("ephemeral-storage", bytes(reserve.ephemeral_storage_bytes)),
         ("pid", count(reserve.pids)),
     ];
-    let some = all.into_iter().filter(|(_, amount)| !amount.is_zero());
+    let huge_pages = configured.0.iter().filter(|(name, _)| name.starts_with("hugepages-"));
+    let huge_pages = huge_pages.map(|(name, amount)| (name.as_str(), *amount));
+    let some = all.into_iter().chain(huge_pages).filter(|(_, amount)| !amount.is_zero());
     some.map(|(name, amount)| (name, amount.to_string())).collect()
 }
 

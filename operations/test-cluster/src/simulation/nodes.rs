@@ -73,11 +73,7 @@ fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr, features: Featur
     }
     if status["declaredFeatures"].is_null() {
         // Without them, the scheduler and admission would refuse pods and resizes that a real node takes.
-        status["declaredFeatures"] = json!([
-            "InPlacePodLevelResourcesVerticalScaling",
-            "InPlacePodVerticalScalingInitContainers",
-            "RestartAllContainersOnContainerExits",
-        ]);
+        status["declaredFeatures"] = json!(::node::declared_features(features));
     }
     for pressure in ["MemoryPressure", "DiskPressure", "PIDPressure"] {
         if condition(&status, pressure)["status"] != "True" {

@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use features::{Features, KubernetesVersion};
 use k8s_openapi::api::core::v1::FileKeySelector;
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
@@ -29,12 +30,14 @@ pub enum EnvFileError {
     Missing { key: String, path: String },
 }
 
-/// Reads a variable's value from an environment file. Returns `None` if the variable is optional and the file or the key is missing. An
-/// empty value counts as missing, as for the kubelet.
+/// Reads a variable's value from an environment file. Returns `None` if the variable is optional and the file or the key is missing.
+/// Before Kubernetes 1.38 an empty value counts as missing, and the syntax is less strict.
 pub(super) fn value(
     selector: &FileKeySelector,
     volumes: &BTreeMap<String, PathBuf>,
+    features: Features,
 ) -> Result<Option<String>, EnvFileError> {
+    let is_strict = features.since(KubernetesVersion::V1_38);
     let (key, path) = (selector.key.clone(), selector.path.clone());
     let volume = volumes.get(&selector.volume_name);
     let volume = volume.ok_or_else(|| EnvFileError::Volume(selector.volume_name.clone()))?;
@@ -44,9 +47,9 @@ pub(super) fn value(
         Err(error) => return Err(EnvFileError::Read(path, error)),
         Ok(text) => text,
     };
-    match find(&text, &key) {
+    match find(&text, &key, is_strict) {
         Err((line, why)) => Err(EnvFileError::Syntax { path, line, why }),
-        Ok(value) if !value.is_empty() => Ok(Some(value)),
+        Ok(Some(value)) if is_strict || !value.is_empty() => Ok(Some(value)),
         Ok(_) if optional => Ok(None),
         Ok(_) => Err(EnvFileError::Missing { key, path }),
     }
@@ -69,9 +72,9 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     if bytes.len() as u64 > MAX_BYTES { Err(io::Error::other("larger than 1 MiB")) } else { Ok(super::text_of(&bytes)) }
 }
 
-/// Returns the first value of `key` in an environment file, or an empty string if the file does not have the key. If an invalid line is
+/// Returns the first value of `key` in an environment file, or `None` if the file does not have the key. If an invalid line is
 /// found first, it fails with that line's number and the reason.
-fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
+fn find(text: &str, key: &str, is_strict: bool) -> Result<Option<String>, (usize, &'static str)> {
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
         let line = line.trim_start_matches(BLANKS);
@@ -83,20 +86,27 @@ fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
             return Err((number, "a name must stand directly before '='"));
         }
         let value = if rest.starts_with(BLANKS) {
-            // So it is for a shell.
+            // For a shell the value is empty, and what follows is a command.
+            if is_strict && !is_blank_or_comment(rest) {
+                return Err((number, "unexpected content after whitespace following '='"));
+            }
             String::new()
         } else {
-            quoted(rest, lines.by_ref().map(|(line, _)| line)).map_err(|why| (number, why))?
+            quoted(rest, lines.by_ref().map(|(line, _)| line), is_strict).map_err(|why| (number, why))?
         };
         if name == key {
-            return Ok(value);
+            return Ok(Some(value));
         }
     }
-    Ok(String::new())
+    Ok(None)
+}
+
+fn is_blank_or_comment(text: &str) -> bool {
+    text.trim_start_matches(BLANKS).chars().next().is_none_or(|first| first == '#')
 }
 
 /// Parses a value in single quotes that begins in `first` and may continue in the `further` lines.
-fn quoted<'a>(first: &'a str, further: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
+fn quoted<'a>(first: &'a str, further: impl Iterator<Item = &'a str>, is_strict: bool) -> Result<String, &'static str> {
     let first = first.strip_prefix('\'');
     let first = first.ok_or("value must be enclosed in single quotes")?;
     let mut value = String::new();
@@ -105,8 +115,8 @@ fn quoted<'a>(first: &'a str, further: impl Iterator<Item = &'a str>) -> Result<
             value.extend([line, "\n"]);
             continue;
         };
-        let after = after.trim_start_matches(BLANKS);
-        return if after.is_empty() || after.starts_with('#') {
+        // For a shell, a `#` without a blank before it belongs to the value.
+        return if is_blank_or_comment(after) && !(is_strict && after.starts_with('#')) {
             Ok(value + last)
         } else {
             Err("unexpected content after closing quote")
@@ -124,8 +134,7 @@ mod tests {
         for (text, expected) in [
             ("# note\n\n  A='1' # one\nA='2'", Ok("1")),
             ("B='x\nA=y'\r\nA='$B \\n\n\"two\"'\r\n", Ok("$B \\n\n\"two\"")),
-            ("B='1'", Ok("")),
-            ("A= '1'", Ok("")),
+            ("A= # none", Ok("")),
             ("A='1'\nbroken", Ok("1")),
             ("B='1'\nbroken", Err(2)),
             ("A=1", Err(1)),
@@ -134,8 +143,29 @@ mod tests {
             ("A='1'x", Err(1)),
             ("\nA='1\n", Err(2)),
         ] {
-            let found = find(text, "A").map_err(|(line, _)| line);
-            assert_eq!(found, expected.map(str::to_owned), "{text}");
+            for is_strict in [false, true] {
+                let found = find(text, "A", is_strict).map_err(|(line, _)| line);
+                assert_eq!(found, expected.map(|value| Some(value.to_owned())), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn kubernetes_1_38_publishes_empty_values_and_rejects_what_a_shell_reads_differently() {
+        let volume = tempfile::tempdir().unwrap();
+        let volumes = [("v".to_owned(), volume.path().to_owned())].into();
+        let selector =
+            FileKeySelector { volume_name: "v".into(), path: "env".into(), key: "A".into(), optional: Some(true) };
+        for (text, expected) in [
+            ("B='1'", [Some(None), Some(None)]),
+            ("A=''", [Some(None), Some(Some(""))]),
+            ("A= '1'", [Some(None), None]),
+            ("A='1'#2", [Some(Some("1")), None]),
+        ] {
+            std::fs::write(volume.path().join("env"), text).unwrap();
+            let found = [KubernetesVersion::V1_37, KubernetesVersion::V1_38]
+                .map(|version| value(&selector, &volumes, Features::of(version)).ok());
+            assert_eq!(found, expected.map(|result| result.map(|value| value.map(String::from))), "{text}");
         }
     }
 
@@ -157,7 +187,7 @@ mod tests {
                 key: key.into(),
                 optional: Some(optional),
             };
-            value(&selector, &volumes).ok()
+            value(&selector, &volumes, Features::NEWEST).ok()
         };
         assert_eq!(ask("env", "A", false), Some(Some("1".into())));
         for (path, key) in [("env", "B"), ("none", "A"), ("absolute", "A"), ("relative", "A")] {

@@ -1,4 +1,4 @@
-//! Applies a pod's new resources to its cgroup and to the runtime, and reports the progress.
+//! Applies a pod's new resources to its cgroup, its volumes in memory and the runtime, and reports the progress.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use k8s_openapi::jiff;
 use node_core::requirements::pod_resources;
 use node_core::{labels, spec};
 use node_resources::allocation::{POD_LEVEL, inherited_key, pod_level, with_resources};
+use node_volumes::Resize;
 
 use super::super::worker::Worker;
 use super::{IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, is_pod_outdated, outdated};
@@ -49,6 +50,7 @@ impl Worker {
         self.observed.resize.pending = pending;
         self.observed.resize.actuated = allocation.actuated;
         self.observed.resize.unconfirmed = allocation.unconfirmed;
+        self.observed.resize.has_outdated_volumes = allocation.has_outdated_volumes;
         self.observed.resize.in_progress = allocation.resizing;
         self.complete_resize(&pod).await;
         pod
@@ -151,6 +153,10 @@ impl Worker {
         };
         let of_containers: Vec<_> = changes.iter().map(|o| (o.container.name.as_str(), limit(o))).collect();
         check_memory(&of_pod, &of_containers)?;
+        let has_outdated_volumes = self.observed.resize.has_outdated_volumes;
+        if has_outdated_volumes {
+            self.deps.volumes.resize(pod, Resize::Shrinking).await?;
+        }
         // Narrowed when all containers have followed.
         self.deps.resources.limit_cgroup(pod, before.widest(after)).await;
         for change in changes {
@@ -164,7 +170,12 @@ impl Worker {
             self.actuated(pod, change.container);
         }
         if containers_are_done {
+            if has_outdated_volumes {
+                self.deps.volumes.resize(pod, Resize::All).await?;
+            }
             self.deps.allocations.update(uid, |a| {
+                // Unless the next resize was allocated meanwhile.
+                a.has_outdated_volumes &= a.resizing != self.observed.resize.in_progress;
                 a.actuated.insert(POD_LEVEL.into(), pod_level(pod));
             });
         }

@@ -30,6 +30,7 @@ fn observed(actuated: Value) -> Observed {
         pod_restarts: 0,
         log_path: String::new(),
         user: None,
+        stop_signal: None,
     };
     let mut observed = Observed { containers: vec![container], ..Default::default() };
     let actuated = serde_json::from_value(actuated).expect("resources");
@@ -128,4 +129,15 @@ fn a_pod_level_resize_first_updates_containers_without_own_limits_and_then_the_p
     check(json!({}), None, [1, 0]);
     check(json!({}), Some("2Gi"), [0, 1]);
     check(json!({"limits": {"memory": "64Mi"}}), None, [0, 1]);
+}
+
+#[test]
+fn volumes_in_memory_are_resized_even_if_no_container_changes() {
+    let (pod, mut observed) = (pod(json!({}), Value::Null), observed(json!({})));
+    for (has_outdated_volumes, expected) in [(false, &[][..]), (true, &[Action::Resize])] {
+        observed.resize.has_outdated_volumes = has_outdated_volumes;
+        let mut actions = Vec::new();
+        decide_pod(&pod, &observed, &mut actions);
+        assert_eq!(actions, expected);
+    }
 }

@@ -27,6 +27,7 @@ impl Target {
         }
         Ok(Target {
             https,
+            h2c: self.h2c,
             host,
             port: url.port().unwrap_or(default_port),
             path: url[Position::BeforePath..Position::AfterQuery].to_string(),

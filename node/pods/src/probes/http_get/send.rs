@@ -88,6 +88,6 @@ mod tests {
         let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         tokio::spawn(builder.serve_connection(TokioIo::new(server), echo));
         let (response, _) = http2(client, request(Version::HTTP_2)).await.expect("a response");
-        assert_eq!(response.headers()["uri"], "https://app/ready");
+        assert_eq!(response.headers()["uri"], "http://app/ready");
     }
 }

@@ -31,6 +31,12 @@ pub(in crate::devices) struct Claim {
     /// The claim's prepared devices, keyed by DRA driver. A value is `None` until the driver has prepared its devices, and again once the
     /// driver may have begun to unprepare them.
     pub(super) drivers: BTreeMap<String, Option<Vec<Device>>>,
+    /// The drivers that are not asked to prepare the claim, because all their devices in it say so in `skipNodeOperations`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    skip_prepare: BTreeSet<String>,
+    /// Likewise, the drivers that are not asked to unprepare it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    skip_unprepare: BTreeSet<String>,
     /// The lock that is held while DRA drivers prepare or unprepare this ResourceClaim. It is needed because one pod that uses the claim
     /// may start while another ends.
     #[serde(skip)]
@@ -43,21 +49,45 @@ impl Claim {
         let Some(allocation) = object.status.as_ref().and_then(|s| s.allocation.as_ref()) else {
             return Err(ClaimError::NotAllocated(name));
         };
+        let results = || allocation.devices.iter().flat_map(|d| &d.results).flatten();
+        let skipping = |operation: &str| {
+            let mut drivers: BTreeSet<String> = results().map(|result| result.driver.clone()).collect();
+            for result in results() {
+                if !result.skip_node_operations.iter().flatten().any(|one| one == operation || one == "*") {
+                    drivers.remove(&result.driver);
+                }
+            }
+            drivers
+        };
         let mut claim = Claim {
             namespace: object.metadata.namespace.clone().unwrap_or_default(),
             name,
             uid: object.metadata.uid.clone().unwrap_or_default(),
             allocated: BTreeMap::new(),
             drivers: BTreeMap::new(),
+            skip_prepare: skipping("NodePrepareResources"),
+            skip_unprepare: skipping("NodeUnprepareResources"),
             lock: Arc::default(),
         };
-        for result in allocation.devices.iter().flat_map(|d| &d.results).flatten() {
+        for result in results() {
             let id = format!("{}/{}/{}", result.driver, result.pool, result.device);
             let is_exclusive = result.share_id.is_none() && result.admin_access != Some(true);
             claim.allocated.insert(id, is_exclusive);
             claim.drivers.insert(result.driver.clone(), None);
         }
         Ok(claim)
+    }
+
+    pub(super) fn skips_any(&self) -> bool {
+        !self.skip_prepare.is_empty() || !self.skip_unprepare.is_empty()
+    }
+
+    pub(super) fn preparing_drivers(&self) -> impl Iterator<Item = &String> {
+        self.drivers.keys().filter(|name| !self.skip_prepare.contains(*name))
+    }
+
+    pub(super) fn unpreparing_drivers(&self) -> impl Iterator<Item = &String> {
+        self.drivers.keys().filter(|name| !self.skip_unprepare.contains(*name))
     }
 
     /// Returns the claim's prepared devices, each with the name of its driver. If `request` names one of the claim's device requests, only
@@ -144,9 +174,10 @@ impl Claims {
     }
 
     pub(super) fn unprepared_drivers(&self, claim: &str) -> Vec<String> {
-        let drivers = self.0.get(claim).into_iter().flat_map(|e| &e.claim.drivers);
-        let unprepared = drivers.filter(|(_, devices)| devices.is_none());
-        unprepared.map(|(name, _)| name.clone()).collect()
+        let Some(Entry { claim, .. }) = self.0.get(claim) else {
+            return Vec::new();
+        };
+        claim.preparing_drivers().filter(|name| claim.drivers[*name].is_none()).cloned().collect()
     }
 
     pub(super) fn set_prepared(&mut self, claim: &str, driver: &str, devices: Vec<Device>) {

@@ -72,16 +72,23 @@ impl DraPlugin for Fake {
 }
 
 /// Responds as a fake API server in which every ResourceClaim is allocated the same device, and is reserved for the pods with the uids `1`
-/// and `2`.
+/// and `2`. A claim named `skip-A-B` has two devices, which skip the node operations A and B.
 async fn api(request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
     let name = request.uri().path().rsplit('/').next().unwrap();
     let result =
         json!({"request": "small", "driver": DRIVER, "pool": "p", "device": "d", "adminAccess": name == "admin"});
+    let skipping = |operation: &str| {
+        let mut result = result.clone();
+        result["skipNodeOperations"] =
+            json!(Vec::from_iter(Some(operation.replace("All", "*")).filter(|one| !one.is_empty())));
+        result
+    };
+    let results = name.strip_prefix("skip-").map_or(vec![result.clone()], |all| all.split('-').map(skipping).collect());
     let consumers = ["1", "2"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));
     let claim = json!({
         "metadata": {"name": name, "namespace": "ns", "uid": name},
         "spec": {},
-        "status": {"allocation": {"devices": {"results": [result]}}, "reservedFor": consumers},
+        "status": {"allocation": {"devices": {"results": results}}, "reservedFor": consumers},
     });
     let body = Body::from(claim.to_string().into_bytes());
     Ok(http::Response::new(body))
@@ -89,7 +96,7 @@ async fn api(request: http::Request<Body>) -> Result<http::Response<Body>, Infal
 
 fn agent(directory: &Path, boot_id: &str) -> Dra {
     let client = kube::Client::new(tower::service_fn(api), "default");
-    Dra::load(directory, boot_id, client, watch::Sender::new(()))
+    Dra::load(directory, boot_id, client, Features::NEWEST, watch::Sender::new(()))
 }
 
 async fn plug(dra: &Dra, directory: &Path) -> Fake {
@@ -207,4 +214,31 @@ async fn dra_claims_of_a_pod_are_prepared_in_one_call_and_only_failed_ones_are_r
     dra.unprepare("1").await.unwrap();
     assert_eq!(driver.calls(), ["unprepare admin own", "unprepare admin"]);
     assert!(dra.owners().is_empty());
+}
+
+#[tokio::test]
+async fn claim_that_skips_all_node_operations_needs_no_driver_but_the_gate() {
+    let directory = tempfile::tempdir().unwrap();
+    let pod = pod("1", "skip-All");
+    let older = Dra { features: Features::of(features::KubernetesVersion::V1_37), ..agent(directory.path(), "boot") };
+    assert!(error(&older, &pod).await.contains("DRAOptionalNodeOperations is off"));
+    agent(directory.path(), "boot").prepare(&pod).await.unwrap();
+    let dra = agent(directory.path(), "next boot");
+    dra.prepare(&pod).await.unwrap();
+    dra.unprepare("1").await.unwrap();
+    assert!(dra.owners().is_empty());
+}
+
+#[tokio::test]
+async fn node_operation_is_skipped_only_if_all_devices_of_the_driver_skip_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let dra = agent(directory.path(), "boot");
+    let driver = plug(&dra, directory.path()).await;
+    for (claim, verbs) in
+        [("skip-All-NodeUnprepareResources", &["prepare"][..]), ("skip-All-", &["prepare", "unprepare"])]
+    {
+        dra.prepare(&pod("1", claim)).await.unwrap();
+        dra.unprepare("1").await.unwrap();
+        assert_eq!(driver.calls(), Vec::from_iter(verbs.iter().map(|verb| format!("{verb} {claim}"))));
+    }
 }
