@@ -34,7 +34,8 @@ pub struct NodeArgs {
     /// Backend of the service proxy: nftables, or iptables-restore with kube-proxy's chains.
     #[arg(long, value_enum, default_value_t = ProxyMode::Nftables)]
     pub proxy_mode: ProxyMode,
-    /// Open NodePorts only at the node's addresses in these ranges, or with "primary" only at its InternalIPs [default: all addresses].
+    /// Open NodePorts only at the node's addresses in these ranges, which may also be "primary" (its InternalIPs), "localhost" or "all"
+    /// [default: all].
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub nodeport_addresses: Vec<node::NodePortAddresses>,
     /// Add no rules for pods to the host's iptables or firewalld, and remove those that were added.

@@ -1,6 +1,6 @@
 //! The flags and cluster settings that concern the network. Fixed for one run of the agent.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use cluster_settings::NetworkBackend;
@@ -36,18 +36,27 @@ pub enum ProxyMode {
     Iptables,
 }
 
+const LOOPBACK: [IpNet; 2] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+];
+
 /// One value of `--nodeport-addresses`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodePortAddresses {
     /// The node's InternalIPs.
     Primary,
+    /// `127.0.0.0/8` and `::1`.
+    Localhost,
+    /// All addresses, as by default.
+    All,
     /// The node's addresses in this range.
     Within(IpNet),
 }
 
 /// A value of `--nodeport-addresses` is malformed.
 #[derive(Debug, thiserror::Error)]
-#[error("expected a CIDR such as 192.0.2.0/24, or primary")]
+#[error("expected a CIDR such as 192.0.2.0/24, or primary, localhost or all")]
 pub struct InvalidNodePortAddresses;
 
 impl std::str::FromStr for NodePortAddresses {
@@ -56,6 +65,8 @@ impl std::str::FromStr for NodePortAddresses {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.trim() {
             "primary" => Ok(Self::Primary),
+            "localhost" => Ok(Self::Localhost),
+            "all" => Ok(Self::All),
             range => range.parse().map(Self::Within).map_err(|_| InvalidNodePortAddresses),
         }
     }
@@ -136,6 +147,8 @@ pub struct Config {
     pub proxy_mode: ProxyMode,
     /// The addresses at which NodePorts are open. As with kube-proxy, a family without an entry is not restricted.
     pub node_port_addresses: Vec<NodePortAddresses>,
+    /// Whether the agent relays the NodePorts at `::1` if `node_port_addresses` names that address.
+    pub may_relay_node_ports: bool,
     /// The port of the proxy's `/healthz` and `/livez`; 0 for none.
     pub proxy_healthz_port: u16,
     /// The port of the API on loopback; 0 for none.
@@ -152,14 +165,48 @@ impl Config {
             match addresses {
                 NodePortAddresses::Primary => ranges.extend(self.node_ips.iter().copied().map(IpNet::from)),
                 NodePortAddresses::Within(range) => ranges.push(*range),
+                NodePortAddresses::Localhost => ranges.extend(LOOPBACK),
+                NodePortAddresses::All => return Vec::new(),
             }
         }
         ranges
+    }
+
+    /// Returns whether the NodePorts are relayed at `::1`. A range of all addresses does not ask for that.
+    pub(crate) fn relays_node_ports(&self) -> bool {
+        let names_loopback = |addresses: &NodePortAddresses| match addresses {
+            NodePortAddresses::Localhost => true,
+            NodePortAddresses::Within(range) => range.prefix_len() > 0 && range.contains(&LOOPBACK[1]),
+            NodePortAddresses::Primary | NodePortAddresses::All => false,
+        };
+        self.may_relay_node_ports && self.node_port_addresses.iter().any(names_loopback)
     }
 
     /// The cluster's address families, the primary first.
     pub fn families(&self) -> Vec<IpFamily> {
         let cidrs = self.cluster_cidrs.iter();
         cidrs.map(|cidr| IpFamily::of(cidr.addr())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodeport_addresses_take_keywords_and_only_loopback_by_name_is_relayed() {
+        for (flag, ranges, is_relayed) in [
+            ("localhost", "127.0.0.0/8 ::1/128", true),
+            ("::1/128", "::1/128", true),
+            ("::/0,127.0.0.0/8", "::/0 127.0.0.0/8", false),
+            ("192.0.2.0/24,all", "", false),
+            ("all,localhost", "", true),
+        ] {
+            let node_port_addresses = flag.split(',').map(|one| one.parse().unwrap()).collect();
+            let config = Config { node_port_addresses, may_relay_node_ports: true, ..Config::default() };
+            assert_eq!(Vec::from_iter(config.node_port_cidrs().iter().map(IpNet::to_string)).join(" "), ranges);
+            assert_eq!(config.relays_node_ports(), is_relayed, "{flag}");
+            assert!(!Config { may_relay_node_ports: false, ..config }.relays_node_ports());
+        }
     }
 }

@@ -17,6 +17,7 @@ mod health;
 mod iptables;
 #[cfg(test)]
 mod kernel_tests;
+mod loopback;
 mod metrics;
 mod nftables;
 mod plan;
@@ -67,6 +68,8 @@ pub struct ProxyConfig {
     pub service_cidrs: Vec<IpNet>,
     /// The ranges of the addresses at which NodePorts are open. If there is none, they are open at all addresses.
     pub node_port_cidrs: Vec<IpNet>,
+    /// Whether the agent relays the NodePorts at the loopback address, because the kernel cannot.
+    pub relays_node_ports: bool,
     /// The address of the cluster DNS, if each node serves DNS itself. The proxy writes no rule for this address while the DNS Service has
     /// no selector.
     pub cluster_dns: Option<IpAddr>,
@@ -91,6 +94,7 @@ impl ProxyConfig {
                 cluster_cidr: *cluster_cidr,
                 service_cidrs: if services { family.cidrs(&config.service_cidrs) } else { Vec::new() },
                 node_port_cidrs: family.cidrs(&config.node_port_cidrs()),
+                relays_node_ports: family == IpFamily::V6 && config.relays_node_ports(),
                 cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
                 lb_server_port: config.lb_server_port,
             }
@@ -126,6 +130,7 @@ impl ProxyConfig {
             cluster_cidr: pods.parse().expect("a CIDR"),
             service_cidrs: vec![services.parse().expect("a CIDR")],
             node_port_cidrs: Vec::new(),
+            relays_node_ports: false,
             cluster_dns: dns.parse().ok(),
             lb_server_port: 6444,
         }

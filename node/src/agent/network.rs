@@ -72,6 +72,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
             firewall_rules: config.firewall_rules,
             proxy_mode: config.proxy_mode,
             node_port_addresses: config.node_port_addresses.clone(),
+            may_relay_node_ports: config.features.enabled(features::Gate::KubeProxyNFTablesLocalhostNodePorts),
             proxy_healthz_port: config.proxy_healthz_port,
             lb_server_port: config.lb_server_port,
         },

@@ -11,6 +11,7 @@ use tokio::time::{interval, sleep, sleep_until};
 
 use super::budget::{Budget, MAX_COST};
 use super::firewall::{Rules, Watch, remove_other_families};
+use super::loopback::Relays;
 use super::plan::{HealthCheck, NodeState, Plan};
 use super::service_health::HealthChecks;
 use super::startup::Startup;
@@ -51,6 +52,7 @@ pub(crate) async fn run(configs: Vec<ProxyConfig>, mut inputs: ProxyInputs) -> R
     };
     let mut address_timer = interval(POLL_PERIOD);
     let mut checks = HealthChecks::new(inputs.health.clone(), inputs.agent.clone(), node_port_cidrs);
+    let mut relays = Relays::default();
     let mut backoff = Backoff::new(FIRST_RETRY, POLL_PERIOD);
     let mut next_restore = tokio::time::Instant::now();
     loop {
@@ -83,6 +85,9 @@ pub(crate) async fn run(configs: Vec<ProxyConfig>, mut inputs: ProxyInputs) -> R
             }
             watch.applied(transactions);
             checks.sync(&proxy.health_checks()).await;
+            if let Some(kernel) = proxy.kernels.iter().find(|kernel| kernel.config.relays_node_ports) {
+                relays.sync(&kernel.plan, &*inputs.agent).await;
+            }
         }
         let follows_addresses = inputs.node.borrow().serves_all_addresses;
         tokio::select! {

@@ -80,7 +80,7 @@ fn target(to: &[&str], options: Options, context: &mut Context<'_>) -> Result<Ta
 }
 
 /// Reads `tls://IP[%NAME][:PORT]`, where NAME is what the resolver's certificate must have.
-fn tls_address(word: &str) -> Option<(SocketAddr, Option<ServerName<'static>>)> {
+pub(super) fn tls_address(word: &str) -> Option<(SocketAddr, Option<ServerName<'static>>)> {
     let mut address = word.strip_prefix("tls://")?.to_owned();
     let mut name = None;
     if let Some(start) = address.find('%') {

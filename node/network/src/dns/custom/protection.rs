@@ -3,6 +3,7 @@
 //! Other directives are ignored if they cannot take effect. For these, the names get SERVFAIL instead, also if the directive is in a part
 //! of the ConfigMap that is skipped.
 
+use super::forward::tls_address;
 use super::{Directive, Files, MOUNT, syntax};
 
 /// Returns whether a target of `forward` has a scheme other than that of plain DNS, even if a slash is missing after `tls:`.
@@ -31,12 +32,8 @@ fn protects(directive: &Directive) -> bool {
         "acl" => true,
         "forward" => directive.words().any(is_encrypted),
         // A misspelt `forward`. A server block may name zones with that scheme too, but no address.
-        _ => directive.arguments.iter().filter_map(|word| word.strip_prefix("tls://")).any(is_address),
+        _ => directive.arguments.iter().any(|word| tls_address(word).is_some()),
     }
-}
-
-fn is_address(target: &str) -> bool {
-    target.starts_with(|first: char| first.is_ascii_digit() || first == '[') || target.contains("::")
 }
 
 /// Returns whether the files or the snippet that an `import` names protect names.

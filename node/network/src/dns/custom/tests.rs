@@ -348,6 +348,7 @@ fn forward_over_tls_with_a_typing_error_fails_closed() {
         ("a.override", "forward . tls:/192.0.2.1", true),
         ("a.override", "froward . tls://192.0.2.1", true),
         ("a.server", "a.example tls://a.example {\n forward . 192.0.2.1\n}", false),
+        ("a.server", "a.example tls://10.in-addr.arpa {\n forward . 192.0.2.1\n}", false),
     ] {
         let files = Files::from([(key.to_owned(), text.to_owned())]);
         assert_eq!(Custom::read(&files, &[]).1.iter().any(Problem::fails_names), fails, "{text}");

@@ -170,6 +170,33 @@ fn cluster_ips_node_ports_and_host_ports_work_in_both_ip_families() {
 }
 
 #[test]
+fn node_port_is_relayed_at_the_ipv6_loopback_address_while_its_service_has_it() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let ask = async || {
+        let mut stream = tokio::net::TcpStream::connect("[::1]:30080").await?;
+        stream.write_all(b"?").await?;
+        stream.read_u8().await
+    };
+    each_mode(|node| {
+        node.serve(web(), Value::Null, &[1]);
+        let plan = Plan::new(&node.state, None, &node.kernels[1].0, &Default::default(), &[]);
+        let answers = node.bed.node.block_on(move || async move {
+            let (mut relays, mut answers) = (crate::proxy::loopback::Relays::default(), Vec::new());
+            let other_program = TcpListener::bind("[::1]:30080").expect("listen");
+            relays.sync(&plan, &crate::testbed::NoAgent).await;
+            drop(other_program);
+            for plan in [&plan, &Plan::default()] {
+                relays.sync(plan, &crate::testbed::NoAgent).await;
+                answers.push(ask().await.map_err(|error| error.kind()));
+            }
+            answers
+        });
+        assert_eq!(answers, [Ok(b'1'), Err(ErrorKind::ConnectionRefused)]);
+    });
+}
+
+#[test]
 fn existing_udp_flows_move_to_the_new_endpoint_in_both_ip_families() {
     each_mode(|node| {
         let udp = json!({"ports": [{"port": 80, "protocol": "UDP"}]});
