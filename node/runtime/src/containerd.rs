@@ -44,7 +44,7 @@ pub(crate) use registries::Entries;
 pub use registries::{AgentMirror, RegistryFindings, check_registries};
 pub use selinux::check_labels;
 pub use snapshotter::has_overlayfs;
-pub use state_dir::{remove_state, volatile_dir};
+pub use state_dir::{remove_state, shim_socket, volatile_dir};
 pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};
 use tokio::sync::watch;
 

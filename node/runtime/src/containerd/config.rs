@@ -190,6 +190,8 @@ pub(super) fn base(paths: &Paths, facts: &MachineFacts, options: &Options, snaps
     });
     let config = json!({
         "version": 2,
+        // Without this key, containerd 2.3.9 and later load the host's drop-in files over these settings.
+        "imports": [],
         "root": path_value(&paths.root),
         "state": path_value(&paths.state),
         "disabled_plugins": disabled,
@@ -258,6 +260,7 @@ pub(super) mod tests {
             let text = render(&config, &paths.state, Plugins::WithCri);
             let config: Table = text.parse().expect("valid TOML");
             assert_eq!(config["grpc"]["address"], path_value(&paths.socket));
+            assert_eq!(config["imports"], Value::Array(Vec::new()));
             let disabled = config["disabled_plugins"].to_string();
             assert!(!disabled.contains(snapshotter), "{disabled}");
             config["plugins"][CRI_PLUGIN].clone()

@@ -1,6 +1,6 @@
 //! Merges the operator's drop-in files into containerd's configuration, key by key (ADR 0077).
 //!
-//! containerd's own `imports` option is not used: before containerd 2, an imported file replaces a plugin's whole section, and one invalid
+//! containerd's own `imports` option is empty: before containerd 2, an imported file replaces a plugin's whole section, and one invalid
 //! file keeps containerd from starting.
 
 use std::path::{Path, PathBuf};
@@ -323,7 +323,7 @@ mod tests {
             ("version = 4\nplugins.'io.containerd.server.v1.grpc'.address = '/secret'", "grpc.address is set by Xebec"),
             ("[plugins.cri]", "plugins.cri: write the plugin's full name"),
             ("root = \"/secret\"", "root is set by Xebec: use --data-dir"),
-            ("imports = []", "imports is set by Xebec"),
+            ("imports = ['/secret/*.toml']", "imports is set by Xebec"),
             ("plugins = 1", "plugins must be a table"),
             (&format!("{cri}snapshotter = \"zfs\""), "use --snapshotter"),
             (&cgroupfs, "SystemdCgroup is set by Xebec"),

@@ -121,7 +121,7 @@ fn clear(state: &Path) -> io::Result<()> {
 
 /// Returns the socket path of the containerd shim that serves the container whose bundle directory is `bundle`. containerd 1 stores the
 /// path in the bundle's file `address`, and containerd 2 in `bootstrap.json`.
-fn shim_socket(bundle: &Path) -> Option<PathBuf> {
+pub fn shim_socket(bundle: &Path) -> Option<PathBuf> {
     let read = |file| std::fs::read_to_string(bundle.join(file)).ok();
     let text = read("address").or_else(|| read("bootstrap.json"))?;
     let (_, path) = text.split_once("unix://")?;
@@ -158,6 +158,19 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+
+    #[test]
+    fn socket_of_a_shim_is_read_from_the_bundles_of_containerd_1_and_2() {
+        for (file, text, expected) in [
+            ("address", "unix:///run/containerd/s/1", Some("/run/containerd/s/1")),
+            ("bootstrap.json", r#"{"version":3,"address":"unix:///s/2","protocol":"ttrpc"}"#, Some("/s/2")),
+            ("bootstrap.json", "", None),
+        ] {
+            let bundle = tempfile::tempdir().unwrap();
+            std::fs::write(bundle.path().join(file), text).unwrap();
+            assert_eq!(shim_socket(bundle.path()), expected.map(PathBuf::from), "{text}");
+        }
+    }
 
     #[test]
     fn mounted_state_is_found_whatever_its_name() {
