@@ -1,5 +1,6 @@
 //! The notes of docs/upgrade-notes.md that objects or machines can decide. Each note lists what it affects.
 
+mod containerd;
 mod load_balancers;
 mod objects;
 mod tunnels;
@@ -134,6 +135,7 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
     }
     if *to < V0_8 && V0_8 <= *from {
         findings.extend(opened_by_rollback(remote).await);
+        findings.extend(containerd::imported_after_rollback(remote).await);
     }
     Ok(findings)
 }

@@ -110,6 +110,12 @@ filter-tables)
     echo list:
     for save in iptables-save ip6tables-save; do "$save" -t filter 2>/dev/null || true; done
     ;;
+containerd)
+    echo list:
+    # The agent takes the newer of the two.
+    for one in /opt/xebec/libexec/containerd containerd; do "$one" --version 2>/dev/null || true; done
+    for file in /etc/containerd/conf.d/*.toml; do [ ! -f "$file" ] || echo "$file"; done
+    ;;
 interface)
     echo list:
     if { arguments; cat "/etc/xebec/$role.yaml" "$process/environ" || true; } 2>/dev/null | tr '\0' '\n' |
