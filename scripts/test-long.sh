@@ -21,6 +21,13 @@ compare_with_kubelet() {
         --results "$CARGO_TARGET_DIR/kubelet" "${SCENARIOS-}"
 }
 
+change_containerd() { # change_containerd FOLDER
+    local old released=$CARGO_TARGET_DIR/xebec-0.7 packed=${XEBEC_TEST_DATA:-}/released/84b4d69f/xebec.xz
+    old=$(scripts/setup-containerd.sh 1.7) || return
+    if [ -f "$packed" ]; then xz -dc "$packed" | install -D /dev/stdin "$released" || return; else released=; fi
+    scripts/sandbox.sh tests/platforms/containerd.sh "$CARGO_TARGET_DIR/quick/xebec" "$old" "$1" "$released"
+}
+
 run_part() {
     case $1 in
     slow) scripts/test.sh --run-ignored=only ;;
@@ -28,8 +35,10 @@ run_part() {
     containerd)
         local version programs status=0
         scripts/setup-slow-tests.sh || return
-        for version in 1.7 2; do
-            programs=$(scripts/setup-containerd.sh $version) && PATH=$programs:$PATH scripts/test.sh --profile containerd || status=1
+        for version in ${CONTAINERD_VERSIONS:-1.7 2 2.3 2.4}; do
+            programs=$(scripts/setup-containerd.sh "$version") || { status=1; continue; }
+            PATH=$programs:$PATH scripts/test.sh --profile containerd || status=1
+            [[ $version != 2.[34] ]] || change_containerd "$programs" || status=1
         done
         return $status
         ;;
