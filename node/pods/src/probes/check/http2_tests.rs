@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use features::KubernetesVersion::{V1_37, V1_38};
+use features::KubernetesVersion;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -11,6 +11,9 @@ use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::*;
+
+const V1_37: KubernetesVersion = KubernetesVersion::V1_37;
+const V1_38: KubernetesVersion = KubernetesVersion::V1_38;
 
 /// Answers every request as a gRPC health service that is serving, provided that its scheme is `scheme`.
 async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, scheme: &'static str) {

@@ -44,6 +44,7 @@ mod tests {
     fn redirect_locations_are_resolved_against_the_request_url() {
         let from = Target {
             https: false,
+            h2c: false,
             host: "10.0.0.1".into(),
             port: 8080,
             path: "/a/b?x=1".into(),
