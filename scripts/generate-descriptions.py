@@ -18,6 +18,11 @@ import re
 
 from kubernetes_sources import DATA, Rows, keyed, merged, metrics_documents, supported_minors, write_text
 
+# Our own sentences for the fields that the crate lacks and that a cluster accepts.
+NEWER_THAN_THE_CRATE = {
+    ("io.k8s.api.resource.v1.DeviceTaintSelector", "all"):
+        "Set it to true to select every device of every driver on purpose. It excludes driver, pool and device.",
+}
 STRING = r'"((?:[^"\\]|\\.)*)"'
 
 
@@ -51,14 +56,17 @@ def own(minor: int):
 
 
 def rows_of(crate: str, minor: int) -> Rows:
-    paths = glob.glob(os.path.join(crate, "src", f"v1_{minor}", "**/*.rs"), recursive=True)
-    if not paths:
-        raise SystemExit(f"{crate} has no types of Kubernetes 1.{minor}")
+    """The descriptions of a version. One that is newer than the crate gets those of the crate's newest version."""
+    known = [int(folder.rsplit("_", 1)[1]) for folder in glob.glob(os.path.join(crate, "src", "v1_*"))]
+    if not known:
+        raise SystemExit(f"{crate} is not the source folder of k8s-openapi")
+    paths = glob.glob(os.path.join(crate, "src", f"v1_{min(minor, max(known))}", "**/*.rs"), recursive=True)
     lines = []
     for name, about, fields in [*filter(None, map(read, paths)), *own(minor)]:
         lines.append(f"T {name} {json.dumps(about, ensure_ascii=False)}")
         lines += [f"F {field} {json.dumps(text, ensure_ascii=False)}" for field, text in fields.items()]
-    return keyed(lines)
+    added = {key: f"F {key[1]} {json.dumps(text)}" for key, text in NEWER_THAN_THE_CRATE.items() if minor > max(known)}
+    return keyed(lines) | added
 
 
 def main():

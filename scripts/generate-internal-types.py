@@ -4,15 +4,16 @@
 An API server works on Go types of its own, next to those that it publishes, and its messages print them. The table says
 which fields these types have, in which order, under which names, and where their values are in the published objects.
 
-Input: --tree DIR, the source tree of Kubernetes. Only facts are taken: names, types, tags. The format is described and
+Input: a version, and --tree DIR, its source tree. Only facts are taken: names, types, tags. The format is described and
 parsed in control-plane/machinery/src/internal.rs.
 """
 
 import argparse
 import glob
-import gzip
 import os
 import re
+
+from kubernetes_sources import DATA, lines_of, merged, read_text, supported_minors, write_text
 
 # Packages of internal types: folder, and the published package whose fields they hold. An object is stored as that.
 APIS = "pkg/apis/"
@@ -112,6 +113,9 @@ class Types:
         for folder, published in PACKAGES.items():
             package = Package(tree, folder)
             self.packages[package.name] = package
+            # Since 1.38, the published types of CRDs have a module of their own.
+            if published and os.path.isdir(os.path.join(tree, STAGING, "apiextensions-api")):
+                published = published.replace("apiextensions-apiserver", "apiextensions-api")
             self.published[package.name] = Package(tree, published) if published else None
 
     def code(self, kind):
@@ -186,15 +190,13 @@ class Types:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("version", choices=[f"1.{minor}" for minor in supported_minors()])
     parser.add_argument("--tree", required=True)
-    parser.add_argument("--output", default="control-plane/machinery/data/internal-types.txt.gz")
     arguments = parser.parse_args()
-    text = "\n".join(Types(arguments.tree).lines()) + "\n"
-    with open(arguments.output, "wb") as output:
-        # No file name and no time in the header: the same input gives the same bytes.
-        with gzip.GzipFile(filename="", mode="wb", fileobj=output, mtime=0) as stream:
-            stream.write(text.encode())
-    print(arguments.output, text.count("\n"), "lines")
+    table = DATA + "internal-types.txt.gz"
+    lines = {minor: lines_of(read_text(table), minor) for minor in supported_minors()}
+    lines[int(arguments.version[2:])] = list(Types(arguments.tree).lines())
+    write_text(table, merged({minor: {(line.split()[0],): line for line in own} for minor, own in lines.items()}))
 
 
 main()

@@ -122,7 +122,8 @@ impl<'s> Checker<'_, 's, '_, '_> {
     }
 
     fn undeclared(&mut self, id: Id, name: &str) -> Type<'s> {
-        self.report(id, format!("undeclared reference to '{name}' (in container '')"));
+        let container = if self.environment.version() < KubernetesVersion::V1_38 { " (in container '')" } else { "" };
+        self.report(id, format!("undeclared reference to '{name}'{container}"));
         Type::Error
     }
 

@@ -60,7 +60,8 @@ pub(crate) struct Function {
 const FOR_PATCHES: &[&str] = &["jsonpatch.escapeKey"];
 
 /// The functions that not all supported versions of Kubernetes have, each with the first version that has it.
-const INTRODUCED: &[(&str, KubernetesVersion)] = &[("includes", KubernetesVersion::V1_37)];
+const INTRODUCED: &[(&str, KubernetesVersion)] =
+    &[("includes", KubernetesVersion::V1_37), ("isMask", KubernetesVersion::V1_38)];
 
 static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
     let libraries: [&[Row]; 14] = [

@@ -27,6 +27,13 @@ struct Issue {
     line: Option<String>,
 }
 
+impl Issues {
+    /// Returns the message of the first error, without its position.
+    pub(crate) fn first_message(&self) -> &str {
+        self.reported.first().map_or("", |issue| &issue.message)
+    }
+}
+
 impl std::error::Error for Issues {}
 
 /// The source text of an expression, which collects the errors of parsing and checking it.

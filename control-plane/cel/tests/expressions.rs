@@ -60,3 +60,9 @@ fn includes_function_exists_from_kubernetes_1_37() {
         assert_eq!(outcome(expression), expected, "{expression}");
     }
 }
+
+#[test]
+fn is_mask_function_exists_from_kubernetes_1_38() {
+    assert!(Environment::new(KubernetesVersion::V1_37).check("cidr('10.0.0.0/8').isMask()").is_err());
+    assert_eq!(outcome("[cidr('10.0.0.0/8').isMask(), cidr('10.0.0.1/8').isMask()] == [true, false]"), "true");
+}

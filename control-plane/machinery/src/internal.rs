@@ -15,14 +15,16 @@ mod diff;
 
 use std::collections::HashMap;
 use std::io::Read;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
+use features::KubernetesVersion;
 use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use serde_json::{Map, Value};
 
 use crate::canonical_quantity;
 use crate::status::escape_html;
+use crate::versions::{PerVersion, lines_of};
 
 static TABLE: &[u8] = include_bytes!("../data/internal-types.txt.gz");
 
@@ -35,47 +37,66 @@ struct Field {
 
 type Table = HashMap<&'static str, Vec<Field>>;
 
-/// Converts a value from its API form to the form of upstream's internal type, which is how a `FieldError` shows values. `go_type` is
-/// upstream's type with its package, such as `core.Toleration`, `[]core.NodeSelectorTerm` or `*core.SecurityContext`. An unset struct that
-/// is not a pointer is shown with all of its fields.
-pub fn as_internal<'v>(go_type: &str, value: impl Into<Option<&'v Value>>) -> Value {
-    debug_assert!(is_internal_type(go_type), "no type {go_type}");
-    print(go_type, value.into(), None)
+/// The internal types of one Kubernetes version.
+#[derive(Clone, Copy)]
+pub struct InternalTypes(&'static Table);
+
+impl InternalTypes {
+    pub fn of(version: KubernetesVersion) -> Self {
+        static PARSED: PerVersion<Table> = PerVersion::new();
+        static TEXT: LazyLock<String> = LazyLock::new(|| {
+            let mut text = String::new();
+            flate2::read::GzDecoder::new(TABLE).read_to_string(&mut text).expect("the compiled-in table inflates");
+            text
+        });
+        let row = |line: &'static str| {
+            let mut words = line.split(' ');
+            Some((words.next()?, words.map(field).collect()))
+        };
+        Self(PARSED.get(version, || lines_of(&TEXT, version).filter_map(row).collect()))
+    }
+
+    /// Converts a value from its API form to the form of upstream's internal type, which is how a `FieldError` shows values. `go_type` is
+    /// upstream's type with its package, such as `core.Toleration`, `[]core.NodeSelectorTerm` or `*core.SecurityContext`. An unset struct
+    /// that is not a pointer is shown with all of its fields.
+    pub fn show<'v>(self, go_type: &str, value: impl Into<Option<&'v Value>>) -> Value {
+        debug_assert!(is_internal_type(go_type), "no type {go_type}");
+        print(self.0, go_type, value.into(), None)
+    }
+
+    /// Returns the diff between `old` and `new` that upstream appends to the message of a rejected update.
+    pub fn diff<'v>(
+        self,
+        go_type: &str,
+        old: impl Into<Option<&'v Value>>,
+        new: impl Into<Option<&'v Value>>,
+    ) -> String {
+        let text = |value| escape_html(indented(&self.show(go_type, value)));
+        diff::unified(&text(old.into()), &text(new.into()))
+    }
 }
 
-/// Returns the diff between `old` and `new` that upstream appends to the message of a rejected update. As upstream does, it shows both
-/// values in the form of the API server's internal Go type `go_type`.
+/// Like [`InternalTypes::show`], for a type that is the same in all supported versions.
+pub fn as_internal<'v>(go_type: &str, value: impl Into<Option<&'v Value>>) -> Value {
+    InternalTypes::of(KubernetesVersion::OLDEST).show(go_type, value)
+}
+
+/// Like [`InternalTypes::diff`], for a type that is the same in all supported versions.
 pub fn internal_diff<'v>(
     go_type: &str,
     old: impl Into<Option<&'v Value>>,
     new: impl Into<Option<&'v Value>>,
 ) -> String {
-    let text = |value| escape_html(indented(&as_internal(go_type, value)));
-    diff::unified(&text(old.into()), &text(new.into()))
+    InternalTypes::of(KubernetesVersion::OLDEST).diff(go_type, old, new)
 }
 
 /// Returns whether `go_type` names one of upstream's internal types that [`as_internal`] can format, such as `[]core.Toleration`.
 /// One-letter codes for scalar types count too.
 pub fn is_internal_type(go_type: &str) -> bool {
     match go_type.trim_start_matches(['*', '[', ']', '{', '}']) {
-        name if name.contains('.') => table().contains_key(name),
+        name if name.contains('.') => InternalTypes::of(KubernetesVersion::OLDEST).0.contains_key(name),
         scalar => scalar.len() == 1,
     }
-}
-
-fn table() -> &'static Table {
-    static PARSED: OnceLock<Table> = OnceLock::new();
-    PARSED.get_or_init(|| {
-        let mut text = String::new();
-        flate2::read::GzDecoder::new(TABLE).read_to_string(&mut text).expect("the compiled-in table inflates");
-        let text: &'static str = Box::leak(text.into_boxed_str());
-        text.lines()
-            .filter_map(|line| {
-                let mut words = line.split(' ');
-                Some((words.next()?, words.map(field).collect()))
-            })
-            .collect()
-    })
 }
 
 fn field(word: &'static str) -> Field {
@@ -88,14 +109,14 @@ fn field(word: &'static str) -> Field {
 
 /// Converts a value from its public API form to the form of upstream's internal Go type `go_type`, for use in error messages. `holder` is
 /// the object, in its public API form, that contains the value.
-fn print(go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value {
+fn print(table: &Table, go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value {
     let value = value.filter(|value| !value.is_null());
     if let Some(target) = go_type.strip_prefix('*') {
-        return value.map_or(Value::Null, |value| print(target, Some(value), holder));
+        return value.map_or(Value::Null, |value| print(table, target, Some(value), holder));
     }
     if let Some(item) = go_type.strip_prefix("[]") {
         let list = value.and_then(Value::as_array);
-        let each = |list: &Vec<Value>| list.iter().map(|v| print(item, Some(v), None)).collect();
+        let each = |list: &Vec<Value>| list.iter().map(|v| print(table, item, Some(v), None)).collect();
         return list.map_or(Value::Null, each);
     }
     if let Some(item) = go_type.strip_prefix("{}") {
@@ -103,7 +124,7 @@ fn print(go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value 
             let mut entries: Vec<_> = map.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
             let entries = entries.into_iter();
-            entries.map(|(key, value)| (key.clone(), print(item, Some(value), None))).collect()
+            entries.map(|(key, value)| (key.clone(), print(table, item, Some(value), None))).collect()
         });
     }
     match (go_type, value) {
@@ -114,18 +135,18 @@ fn print(go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value 
         ("s", None) => "".into(),
         ("q", None) => "0".into(),
         ("n" | "x", None) => 0.into(),
-        (name, value) => match table().get(name) {
-            Some(fields) => structure(fields, value, holder),
+        (name, value) => match table.get(name) {
+            Some(fields) => structure(table, fields, value, holder),
             None => value.cloned().unwrap_or_default(),
         },
     }
 }
 
-fn structure(fields: &[Field], value: Option<&Value>, holder: Option<&Value>) -> Value {
+fn structure(table: &Table, fields: &[Field], value: Option<&Value>, holder: Option<&Value>) -> Value {
     let mut map = Map::new();
     for field in fields {
         let found = field.find(value, holder);
-        let printed = print(field.go_type, found, value);
+        let printed = print(table, field.go_type, found, value);
         if !field.omits(&printed) {
             map.insert(field.name.to_owned(), printed);
         }
@@ -258,9 +279,10 @@ mod tests {
 
     #[test]
     fn every_field_type_in_the_table_of_upstreams_internal_go_types_is_itself_a_known_type() {
-        for (name, fields) in table() {
-            for field in fields {
-                assert!(is_internal_type(field.go_type), "{name}.{}", field.name);
+        for InternalTypes(table) in KubernetesVersion::SUPPORTED.map(InternalTypes::of) {
+            for (name, field) in table.iter().flat_map(|(name, fields)| fields.iter().map(move |field| (name, field))) {
+                let inner = field.go_type.trim_start_matches(['*', '[', ']', '{', '}']);
+                assert!(inner.len() == 1 || table.contains_key(inner), "{name}.{}", field.name);
             }
         }
     }

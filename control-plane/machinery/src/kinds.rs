@@ -28,9 +28,9 @@ pub(crate) fn all(features: Features) -> Vec<Kind> {
         policy::kinds(),
         reviews::kinds(),
         scheduling::kinds(features),
-        security::kinds(),
+        security::kinds(features),
         server::kinds(features),
-        storage::kinds(),
+        storage::kinds(features),
         metrics::kinds(features),
     ]
     .into_iter()

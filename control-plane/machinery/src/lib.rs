@@ -48,7 +48,7 @@ pub use discovery::{
     AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList, ApiResourceList, ApiVersions,
     aggregated_api, aggregated_apis, api_group, api_group_list, api_resource_list, api_versions, storage_version_hash,
 };
-pub use internal::{as_internal, internal_diff, is_internal_type};
+pub use internal::{InternalTypes, as_internal, internal_diff, is_internal_type};
 pub use intstr::{IntOrString, IntOrStringError};
 pub use kind::{
     FieldRef, FieldSelectorErrors, Kind, KindConflict, KindTable, STORAGE_ROOT, SelectableField, Subresource, Text,
@@ -94,8 +94,8 @@ pub use status::{
 };
 pub use strategic_merge::{StrategicMergeError, go_value, strategic_merge};
 pub use table::{
-    Column, IncludeObject, ListMeta, META_V1, Table, TableRow, columns_of, partial_object_metadata, pod_columns,
-    scale_columns,
+    Column, IncludeObject, ListMeta, META_V1, ShardInfo, Table, TableRow, columns_of, partial_object_metadata,
+    pod_columns, scale_columns,
 };
 pub use time::{SignedDuration, Timestamp, format_micro_time, format_time, human_duration, human_seconds};
 pub use uid::new_uid;

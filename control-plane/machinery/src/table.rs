@@ -111,6 +111,14 @@ pub struct ListMeta {
     pub continue_token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining_item_count: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard_info: Option<ShardInfo>,
+}
+
+/// Tells the client that a list holds only the shard that it asked for.
+#[derive(Debug, Clone, Serialize)]
+pub struct ShardInfo {
+    pub selector: String,
 }
 
 /// The `Table` document that `kubectl get` prints.

@@ -14,7 +14,7 @@ use features::KubernetesVersion;
 
 pub use disabled::DisabledFields;
 pub(crate) use lines::{all_lines, lines_of};
-pub use unavailable::{Change, StaleFields, unavailable};
+pub use unavailable::{Change, StaleFields, unavailable, unenforced};
 
 /// One value for each supported Kubernetes version. Each is computed when it is first needed.
 pub(crate) struct PerVersion<T>([OnceLock<T>; KubernetesVersion::SUPPORTED.len()]);

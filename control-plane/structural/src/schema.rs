@@ -132,14 +132,20 @@ impl Schema {
     }
 
     /// Validates a whole object against the schema. `old` is the object before an update.
-    pub(crate) fn check(&self, value: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
-        check::check(self.node(), value, old, "", errors);
+    pub(crate) fn check(&self, value: &Value, old: Option<&Value>, features: Features, errors: &mut FieldErrors) {
+        check::check(self.node(), value, old, "", features, errors);
     }
 
     /// Validates an object's `status` against the schema of that field.
-    pub(crate) fn check_status(&self, status: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
+    pub(crate) fn check_status(
+        &self,
+        status: &Value,
+        old: Option<&Value>,
+        features: Features,
+        errors: &mut FieldErrors,
+    ) {
         if let Some(node) = self.node().property("status") {
-            check::check(node, status, old, "status", errors);
+            check::check(node, status, old, "status", features, errors);
         }
     }
 

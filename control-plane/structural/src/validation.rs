@@ -21,7 +21,7 @@ mod version;
 use std::collections::BTreeMap;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, go_quote, same_option};
-use features::Features;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::props::Props;
@@ -197,13 +197,26 @@ fn validate_approval(object: &Value, old: Option<&Value>, errors: &mut FieldErro
 }
 
 /// Returns the warnings about a new or updated CRD, for the response's `Warning` headers.
-pub fn crd_warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
-    let known = old.map(unknown_formats).unwrap_or_default();
-    unknown_formats(object)
-        .into_iter()
-        .filter(|format| !known.contains(format))
-        .map(|format| format!("unrecognized format {}", go_quote(&format)))
-        .collect()
+pub fn crd_warnings(object: &Value, old: Option<&Value>, features: Features) -> Vec<String> {
+    let all = |object: &Value| {
+        let formats = unknown_formats(object).into_iter();
+        let formats = formats.map(|format| format!("unrecognized format {}", go_quote(&format)));
+        let sets = ["array", "object"].into_iter();
+        let sets = sets.filter(|items| features.since(KubernetesVersion::V1_37) && has_set_of(object, items)).map(|items| {
+            format!("x-kubernetes-list-type: set for items of type {items:?} is not supported by server-side apply or CEL validation rules")
+        });
+        Vec::from_iter(formats.chain(sets))
+    };
+    let known = old.map(all).unwrap_or_default();
+    all(object).into_iter().filter(|warning| !known.contains(warning)).collect()
+}
+
+fn has_set_of(object: &Value, items: &str) -> bool {
+    Spec::new(object).schemas().any(|schema| {
+        schema.any(&mut |list| {
+            list.list_type() == Some("set") && list.schema("items").is_some_and(|of| of.type_name() == items)
+        })
+    })
 }
 
 /// Returns the formats in a CRD's schemas that are accepted but have no effect.

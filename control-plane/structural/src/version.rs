@@ -41,7 +41,7 @@ impl Version {
     /// `errors`.
     pub fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         if self.check_type(object, errors) {
-            self.schema.check(object, None, errors);
+            self.schema.check(object, None, self.features, errors);
             if let Some(scale) = &self.scale {
                 scale.check_spec(object, errors);
                 scale.check_status(object, errors);
@@ -56,7 +56,7 @@ impl Version {
     /// about the rules that were already violated.
     pub fn validate_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         if self.check_type(object, errors) {
-            self.schema.check(object, Some(old), errors);
+            self.schema.check(object, Some(old), self.features, errors);
             if let Some(scale) = &self.scale {
                 scale.check_spec(object, errors);
                 scale.check_status(object, errors);
@@ -72,7 +72,7 @@ impl Version {
     pub fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         if self.check_type(object, errors) {
             if let Some(status) = object.get("status") {
-                self.schema.check_status(status, old.get("status"), errors);
+                self.schema.check_status(status, old.get("status"), self.features, errors);
             }
             if let Some(scale) = &self.scale {
                 scale.check_status(object, errors);

@@ -47,7 +47,7 @@ impl RestStrategy for CustomResourceDefinition {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        structural::crd_warnings(object, old)
+        structural::crd_warnings(object, old, self.features)
     }
 }
 

@@ -8,6 +8,7 @@ use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, not_negative, one_of};
+use super::group_annotations;
 use super::values::{fill, fill_text, get_mut};
 use super::{RestStrategy, job, workload_checks};
 
@@ -16,6 +17,13 @@ const MAX_NAME_LENGTH: usize = 52;
 
 pub(super) struct CronJob {
     pub features: Features,
+}
+
+impl CronJob {
+    fn group_annotations(&self, object: &Value, errors: &mut Errors) {
+        let path = FieldPath::root("spec.jobTemplate.metadata");
+        group_annotations::complete(&object["spec"]["jobTemplate"], &path, self.features, errors);
+    }
 }
 
 impl RestStrategy for CronJob {
@@ -39,6 +47,7 @@ impl RestStrategy for CronJob {
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         validate(object, None, self.features, errors);
+        self.group_annotations(object, errors);
         if object.name().len() > MAX_NAME_LENGTH {
             let path = FieldPath::root("metadata.name");
             let detail = "must be no more than 52 characters";
@@ -48,6 +57,7 @@ impl RestStrategy for CronJob {
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         validate(object, Some(old), self.features, errors);
+        self.group_annotations(object, errors);
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {

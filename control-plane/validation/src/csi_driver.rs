@@ -76,7 +76,7 @@ impl RestStrategy for CsiDriver {
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
         // Earlier versions misspell the field in this error.
-        let attach = if self.features.since(KubernetesVersion::V1_37) { "attachRequired" } else { "attachedRequired" };
+        let attach = if self.features.since(KubernetesVersion::V1_38) { "attachRequired" } else { "attachedRequired" };
         for (field, shown) in [("attachRequired", attach), ("volumeLifecycleModes", "volumeLifecycleModes")] {
             let value = object.field(&["spec", field]);
             if value != old.field(&["spec", field]) {

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use super::RestStrategy;
 use super::checks::{Errors, not_negative};
+use super::group_annotations;
 use super::int_or_percent::IntOrPercent;
 use super::pod_defaults;
 use super::values::{fill, fill_text, get_mut, map_in};
@@ -61,10 +62,12 @@ impl RestStrategy for Deployment {
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         validate(object, None, self.features, errors);
+        group_annotations::complete(object, &FieldPath::root("metadata"), self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         validate(object, Some(old), self.features, errors);
+        group_annotations::unchanged(object, old, self.features, errors);
         workload::selector_stays(object, old, errors);
     }
 
@@ -72,6 +75,7 @@ impl RestStrategy for Deployment {
         workload::counts(object, &COUNTS, errors);
         workload::parts(object, &PARTS, "readyReplicas", errors);
         workload::collisions(object, old, errors);
+        group_annotations::unchanged(object, old, self.features, errors);
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, go_quote, internal_diff};
+use api_machinery::{FieldError, FieldPath, InternalTypes, ObjectExt, go_quote};
 use features::Features;
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ impl SubresourceStrategy for EphemeralContainers {
             let what = match containers.get(name) {
                 None => "removed\n".to_owned(),
                 Some(new) if *new != old => {
-                    let diff = internal_diff("core.EphemeralContainer", old, *new);
+                    let diff = InternalTypes::of(features.version()).diff("core.EphemeralContainer", old, *new);
                     format!("changed\n{diff}")
                 }
                 Some(_) => continue,

@@ -14,11 +14,12 @@ use api_machinery::{
     FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal, dns_label_errors,
     label_value_errors,
 };
-use features::Features;
+use features::{Features, KubernetesVersion};
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, label_selector};
-use super::immutable::immutable_field;
+use super::group_annotations;
+use super::immutable::immutable_in;
 use super::values::{each, fill, fill_text, get_mut};
 use super::workload_checks as workload;
 use super::{RestStrategy, pod_defaults, pod_warnings};
@@ -78,12 +79,15 @@ impl RestStrategy for Job {
         generated_selector(job, true, errors);
         validate(job, None, self.features, errors);
         host_names(job, errors);
+        group_annotations::complete(job, &FieldPath::root("metadata"), self.features, errors);
     }
 
     fn validate_update(&self, job: &Value, old: &Value, errors: &mut Errors) {
         let labels = old.map(&TEMPLATE_LABELS);
         let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
-        generated_selector(job, has(UID) && has(NAME), errors);
+        if !self.features.since(KubernetesVersion::V1_37) {
+            generated_selector(job, has(UID) && has(NAME), errors);
+        }
         let mut of_spec = Errors::new();
         validate(job, Some(old), self.features, &mut of_spec);
         errors.extend(of_spec.iter().cloned());
@@ -92,7 +96,8 @@ impl RestStrategy for Job {
         errors.extend(of_spec.iter().cloned());
         completions_update(job, old, errors);
         workload::selector_stays(job, old, errors);
-        template_update::check(job, old, errors);
+        template_update::check(job, old, self.features, errors);
+        group_annotations::unchanged(job, old, self.features, errors);
         for (field, shown) in [
             ("completionMode", "*s"),
             ("podFailurePolicy", "*batch.PodFailurePolicy"),
@@ -100,12 +105,13 @@ impl RestStrategy for Job {
             ("managedBy", "*s"),
             ("successPolicy", "*batch.SuccessPolicy"),
         ] {
-            immutable_field(shown, job, old, &["spec", field], errors);
+            immutable_in(self.features, shown, [job, old], &["spec", field], errors);
         }
     }
 
     fn validate_status_update(&self, job: &Value, old: &Value, errors: &mut Errors) {
         status::check(job, old, errors);
+        group_annotations::unchanged(job, old, self.features, errors);
     }
 
     fn warnings(&self, job: &Value, old: Option<&Value>) -> Vec<String> {

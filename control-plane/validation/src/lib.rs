@@ -24,6 +24,7 @@ mod csi;
 mod csi_driver;
 mod csr_spec;
 mod daemon_set;
+mod declarative;
 mod deployment;
 mod devices;
 mod endpoint_slice;
@@ -33,7 +34,9 @@ mod event;
 mod expressions;
 mod flow_control;
 mod flow_schema;
+mod group_annotations;
 pub mod hpa_annotations;
+mod http_protocol;
 mod image_name;
 mod immutable;
 mod ingress;
@@ -105,6 +108,7 @@ use features::Features;
 use serde_json::Value;
 
 pub use addresses::canonical_ip_error;
+pub use declarative::restate;
 pub use expressions::{CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables};
 pub use pod_defaults::default_pod_level_resources;
 pub use size_limits::check_size_limits;
@@ -123,6 +127,9 @@ pub trait RestStrategy: Send + Sync {
     /// Applies the defaults that the schema cannot express because they depend on other fields. It runs on every object decoded from a
     /// client, after the schema's own defaults.
     fn default(&self, _object: &mut Value) {}
+
+    /// Adjusts a stored object that is about to be changed to the defaults of the cluster's current version and feature gates.
+    fn default_stored(&self, _object: &mut Value) {}
 
     /// Gives a new object without labels those that it inherits, for field management and admission, and returns whether it did. The caller
     /// must remove them again, because [`RestStrategy::prepare_create`] treats an object with labels of its own differently.
@@ -263,7 +270,7 @@ const TABLE: &[Row] = &[
     (CORE, "LimitRange", |_| Arc::new(limit_range::LimitRange)),
     (CORE, "Namespace", |_| Arc::new(namespace::Namespace)),
     (CORE, "Node", |features| Arc::new(node::Node { features })),
-    (CORE, "PersistentVolume", |_| Arc::new(persistent_volume::PersistentVolume)),
+    (CORE, "PersistentVolume", |features| Arc::new(persistent_volume::PersistentVolume { features })),
     (CORE, "PersistentVolumeClaim", |_| Arc::new(persistent_volume_claim::PersistentVolumeClaim)),
     (CORE, "Pod", |features| Arc::new(pod::Pod { features })),
     (CORE, "PodTemplate", |features| Arc::new(pod::PodTemplate { features })),
@@ -303,7 +310,7 @@ const TABLE: &[Row] = &[
     (RBAC, "RoleBinding", |_| Arc::new(role_binding::RoleBinding { namespaced: true })),
     ("scheduling.k8s.io", "PriorityClass", |_| Arc::new(priority_class::PriorityClass)),
     (RESOURCE, "DeviceClass", |features| Arc::new(devices::DeviceClass { features })),
-    (RESOURCE, "DeviceTaintRule", |_| Arc::new(devices::DeviceTaintRule)),
+    (RESOURCE, "DeviceTaintRule", |features| Arc::new(devices::DeviceTaintRule { features })),
     (RESOURCE, "ResourceClaim", |features| Arc::new(devices::ResourceClaim { features })),
     (RESOURCE, "ResourceClaimTemplate", |features| Arc::new(devices::ResourceClaimTemplate { features })),
     (RESOURCE, "ResourceSlice", |features| Arc::new(devices::ResourceSlice { features })),
@@ -392,7 +399,7 @@ mod tests {
                 continue;
             }
             let text = std::fs::read_to_string(&path).expect("source text");
-            for function in ["as_internal(", "internal_diff("] {
+            for function in ["as_internal(", "internal_diff(", ".show(", ".diff("] {
                 for call in text.split(function).skip(1) {
                     let quoted = call.trim_start().strip_prefix('"');
                     let Some((name, _)) = quoted.and_then(|rest| rest.split_once('"')) else {

@@ -4,13 +4,15 @@
 
 use std::collections::HashSet;
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, go_quote};
+use api_machinery::{
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, go_quote, qualified_name_errors,
+};
 use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use super::RestStrategy;
 use super::addresses::{cidr_warnings, legacy_cidr, parse_cidr};
-use super::checks::Errors;
+use super::checks::{Errors, invalid_each};
 use super::node_annotations::annotations;
 use super::resources::resource_amount;
 use super::taints::taints;
@@ -60,6 +62,7 @@ impl RestStrategy for Node {
         }
         declared_features(object, errors);
         networks(object.list(&["spec", "podCIDRs"]), errors);
+        preemption_policy(object, errors);
     }
 
     /// Validates an update of a node. Like upstream, it reports some errors twice: once for the new node, and once for the change.
@@ -120,7 +123,7 @@ fn change(object: &Value, old: &Value, features: Features, errors: &mut Errors) 
     let spec = FieldPath::root("spec");
     let cidrs = |object: &Value| object.list(&["spec", "podCIDRs"]).to_vec();
     let (new, before) = (cidrs(object), cidrs(old));
-    let is_cleared = new.is_empty() && !before.is_empty() && features.since(KubernetesVersion::V1_37);
+    let is_cleared = new.is_empty() && !before.is_empty() && features.since(KubernetesVersion::V1_38);
     if is_cleared {
         let why = "field cannot be cleared once set";
         errors.push(FieldError::invalid(&spec.child("podCIDRs"), Value::Null, why));
@@ -148,6 +151,23 @@ fn change(object: &Value, old: &Value, features: Features, errors: &mut Errors) 
 }
 
 /// Validates a node's taints. Like upstream, it reports errors at `metadata.taints`, the field's former location.
+/// Validates the list of those who have switched off preemption for resizes on this node.
+fn preemption_policy(object: &Value, errors: &mut Errors) {
+    const MOST: usize = 20;
+    let owners = object.list(&["spec", "podPreemptionPolicy", "disableResizePreemption"]);
+    let list = FieldPath::root("spec.podPreemptionPolicy.disableResizePreemption");
+    if owners.len() > MOST {
+        return errors.push(FieldError::too_many(&list, owners.len(), MOST));
+    }
+    for (i, owner) in owners.iter().enumerate() {
+        let name = owner.as_str().unwrap_or_default();
+        invalid_each(&list.index(i), name, qualified_name_errors(name), errors);
+    }
+    for (i, owner) in owners.iter().enumerate().filter(|(i, owner)| owners[..*i].contains(owner)) {
+        errors.push(FieldError::duplicate(&list.index(i), owner));
+    }
+}
+
 fn node_taints(object: &Value, errors: &mut Errors) {
     let path = FieldPath::root("metadata.taints");
     taints(object.list(&["spec", "taints"]), &path, errors);

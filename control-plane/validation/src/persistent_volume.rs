@@ -3,8 +3,9 @@
 //! Upstream: `pkg/registry/core/persistentvolume`.
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, format_time, internal_diff,
+    FieldError, FieldPath, InternalTypes, ObjectExt, ObjectMutExt, Timestamp, as_internal, format_time,
 };
+use features::Features;
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -45,7 +46,9 @@ const RENAMED_LABELS: [(&str, &str); 5] = [
     ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
 ];
 
-pub(super) struct PersistentVolume;
+pub(super) struct PersistentVolume {
+    pub features: Features,
+}
 
 impl RestStrategy for PersistentVolume {
     fn default(&self, object: &mut Value) {
@@ -94,7 +97,7 @@ impl RestStrategy for PersistentVolume {
         self.validate_create(object, errors);
         // Upstream does it twice, too, which shows in the causes.
         whole_spec(object, errors);
-        fixed_source(object, old, errors);
+        fixed_source(object, old, self.features, errors);
         let mode = |object: &Value| object.field(&["spec", "volumeMode"]).cloned();
         if mode(object) != mode(old) {
             let value = mode(object).unwrap_or(Value::Null);
@@ -121,7 +124,7 @@ fn whole_spec(object: &Value, errors: &mut Errors) {
 
 /// Checks that a PersistentVolume's source has not changed. The only exception is that a CSI volume's `controllerExpandSecretRef` may be
 /// set if it was unset.
-fn fixed_source(object: &Value, old: &Value, errors: &mut Errors) {
+fn fixed_source(object: &Value, old: &Value, features: Features, errors: &mut Errors) {
     const SECRET: [&str; 2] = ["csi", "controllerExpandSecretRef"];
     let sources = |object: &Value| {
         let spec = object.map(&["spec"]).cloned().unwrap_or_default();
@@ -136,7 +139,7 @@ fn fixed_source(object: &Value, old: &Value, errors: &mut Errors) {
         new.remove_field(&SECRET);
     }
     if new != old {
-        let diff = internal_diff("core.PersistentVolumeSource", &old, &new);
+        let diff = InternalTypes::of(features.version()).diff("core.PersistentVolumeSource", &old, &new);
         let detail = format!("spec.persistentvolumesource is immutable after creation\n{diff}");
         let path = FieldPath::root("spec.persistentvolumesource");
         errors.push(FieldError::forbidden(&path, detail));
@@ -234,7 +237,7 @@ mod tests {
                 ],
             ),
         ] {
-            assert_eq!(created(&PersistentVolume, volume(change)), expected);
+            assert_eq!(created(&PersistentVolume { features: Features::NEWEST }, volume(change)), expected);
         }
     }
 
@@ -253,7 +256,7 @@ mod tests {
             (beta.clone(), zone("topology.kubernetes.io/zone"), ""),
             (beta, zone("zone"), "nodeAffinity"),
         ] {
-            let errors = updated(&PersistentVolume, volume(change), &old);
+            let errors = updated(&PersistentVolume { features: Features::NEWEST }, volume(change), &old);
             let found = errors.first().map_or("", |error| error.split(':').next().unwrap_or_default());
             assert_eq!(found, field, "{errors:?}");
         }

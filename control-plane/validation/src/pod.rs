@@ -8,12 +8,12 @@ mod update;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, dns_label_errors};
 use component_helpers::compute_pod_qos;
-use features::{Features, Gate};
+use features::{Features, Gate, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::checks::Errors;
 use super::pod_checks::{annotations, profiles};
-use super::{RestStrategy, only_new, pod_checks, pod_defaults, pod_warnings};
+use super::{RestStrategy, http_protocol, only_new, pod_checks, pod_defaults, pod_warnings};
 
 pub(super) struct Pod {
     pub features: Features,
@@ -23,6 +23,12 @@ impl RestStrategy for Pod {
     fn default(&self, pod: &mut Value) {
         pod_defaults::pod(pod, self.features);
         status::addresses(pod);
+    }
+
+    fn default_stored(&self, pod: &mut Value) {
+        if let Some(spec) = pod.get_mut("spec") {
+            http_protocol::follow_gate(spec, self.features);
+        }
     }
 
     fn prepare_warnings(&self, pod: &Value) -> Vec<String> {
@@ -35,10 +41,10 @@ impl RestStrategy for Pod {
             pod_defaults::mirror_service_account(spec);
         }
         pod_defaults::default_pod_level_resources(pod, self.features);
-        // Who says the class gets it, as upstream has it.
         let class = match pod.text(&["status", "qosClass"]) {
-            "" => compute_pod_qos(pod, self.features).as_str().to_owned(),
-            stated => stated.to_owned(),
+            // Upstream 1.36 believes the client.
+            stated if !stated.is_empty() && !self.features.since(KubernetesVersion::V1_37) => stated.to_owned(),
+            _ => compute_pod_qos(pod, self.features).as_str().to_owned(),
         };
         pod.set(&["status"], json!({"phase": "Pending", "qosClass": class}));
         create::set_gated_condition(pod);
@@ -73,7 +79,7 @@ impl RestStrategy for Pod {
         pod_checks::pod(pod, Some(old), self.features, errors);
         annotations::check_update(pod, old, self.features, errors);
         let [spec, old] = [pod, old].map(|pod| pod.field(&["spec"]).unwrap_or(&Value::Null));
-        update::check(spec, old, errors);
+        update::check(spec, old, self.features, errors);
     }
 
     fn validate_status_update(&self, pod: &Value, old: &Value, errors: &mut Errors) {

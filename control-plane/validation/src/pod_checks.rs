@@ -25,6 +25,7 @@ pub(super) mod profiles;
 mod restart;
 mod scheduling;
 pub(super) mod security;
+mod stop_signal;
 mod volumes;
 mod windows;
 
@@ -105,7 +106,11 @@ fn spec<'s>(mut pod_context: PodContext<'s>, path: &FieldPath<'_>, errors: &mut 
     pod_context.volumes = volumes::check(&pod_context, &path.child("volumes"), errors);
     claims::check(&pod_context, &path.child("resourceClaims"), errors);
     containers::check(&pod_context, path, errors);
-    pod_level_resources::check(&pod_context, &path.child("resources"), errors);
+    pod_level_resources::check(&pod_context, path, errors);
+    if spec.field(&["podNetwork"]).is_some() {
+        errors
+            .push(FieldError::forbidden(&path.child("podNetwork"), "the NetworkIsolatedPods feature gate is disabled"));
+    }
     ports::in_host_network(&pod_context, &path.child("containers"), errors);
     let policies = ["Always", "OnFailure", "Never"];
     one_of(spec, "restartPolicy", &policies, path, errors);

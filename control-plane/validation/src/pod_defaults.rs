@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::image_name::is_latest;
 use super::resources::is_huge_pages;
 use super::values::{each, fill, fill_entries, fill_number, fill_text, get_mut, map_in, set};
-use super::volume_defaults;
+use super::{http_protocol, volume_defaults};
 
 const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
 const OLD_ANNOTATIONS: [&str; 4] = [
@@ -35,6 +35,10 @@ pub(super) fn pod_spec(spec: &mut Value) {
     fill_text(spec, "restartPolicy", "Always");
     fill(spec, "terminationGracePeriodSeconds", 30);
     fill_text(spec, "dnsPolicy", "ClusterFirst");
+    // It asks for what every pod gets. Validation rejects the other value.
+    if spec.text(&["podNetwork"]) == "Default" {
+        spec.remove_field(&["podNetwork"]);
+    }
     mirror_service_account(spec);
     fill(spec, "securityContext", Map::new());
     fill_text(spec, "schedulerName", "default-scheduler");
@@ -66,6 +70,9 @@ pub(super) fn pod(pod: &mut Value, features: Features) {
         }
     }
     fill(spec, "enableServiceLinks", true);
+    if features.enabled(Gate::H2CContainerProbe) {
+        http_protocol::fill_default(spec);
+    }
     whole_pod(pod, Moment::Decoding, features);
 }
 

@@ -7,6 +7,7 @@ use features::{Features, KubernetesVersion};
 use serde_json::{Map, Value, json};
 
 use super::checks::{Errors, not_negative};
+use super::group_annotations;
 use super::values::{fill, get_mut};
 use super::workload_checks as workload;
 use super::{RestStrategy, pod_defaults, pod_warnings};
@@ -39,14 +40,17 @@ impl RestStrategy for ReplicaSet {
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         replica_set(object, None, self.features, errors);
+        group_annotations::complete(object, &FieldPath::root("metadata"), self.features, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         replica_set(object, Some(old), self.features, errors);
+        group_annotations::unchanged(object, old, self.features, errors);
         workload::selector_stays(object, old, errors);
     }
 
-    fn validate_status_update(&self, object: &Value, _old: &Value, errors: &mut Errors) {
+    fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        group_annotations::unchanged(object, old, self.features, errors);
         workload::counts(object, &COUNTS, errors);
         workload::parts(object, &PARTS, "readyReplicas", errors);
     }

@@ -2,14 +2,14 @@
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Quantity, Timestamp};
 use component_helpers::compute_pod_qos;
-use features::Features;
+use features::{Features, Gate, KubernetesVersion};
 use serde_json::Value;
 
 use super::checks::Errors;
 use super::subresources::SubresourceStrategy;
-use super::{default_pod_level_resources, only_new, pod, pod_checks};
+use super::{copy_field, default_pod_level_resources, only_new, pod, pod_checks};
 
 /// The resources that a node can resize while a container runs.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -19,6 +19,9 @@ pub(super) struct Resize;
 
 impl SubresourceStrategy for Resize {
     fn prepare(&self, pod: &mut Value, old: &Value, _now: Timestamp, features: Features) {
+        if !features.enabled(Gate::InPlacePodVerticalScalingMemoryBackedVolumes) {
+            copy_field(pod, old, &["spec", "volumes"]);
+        }
         pod::keep_pod_level_resources(pod, old, features);
         default_pod_level_resources(pod, features);
     }
@@ -48,7 +51,7 @@ impl SubresourceStrategy for Resize {
             let detail = "Pod QOS Class may not change as a result of resizing";
             errors.push(FieldError::invalid(&spec, class, detail));
         }
-        if !node_resizes(old) {
+        if !features.since(KubernetesVersion::V1_38) && !node_resizes(old) {
             let detail = "Pod running on node without support for resize";
             errors.push(FieldError::forbidden(&spec, detail));
         }
@@ -75,6 +78,35 @@ impl SubresourceStrategy for Resize {
         let path = spec.child("initContainers");
         for (i, (container, old)) in pairs("initContainers") {
             init_container(container, old, &path.index(i), errors);
+        }
+        volumes(pod.list(&["spec", "volumes"]), old.list(&["spec", "volumes"]), &spec.child("volumes"), errors);
+    }
+}
+
+/// Checks that a resize changes nothing of the volumes but the size limits of those in memory.
+fn volumes(new: &[Value], old: &[Value], list: &FieldPath<'_>, errors: &mut Errors) {
+    const LIMIT: &[&str] = &["emptyDir", "sizeLimit"];
+    if new.len() != old.len() {
+        return errors.push(FieldError::forbidden(list, "volumes may not be added or removed on resize"));
+    }
+    for (i, (new, old)) in new.iter().zip(old).enumerate().filter(|(_, (new, old))| new != old) {
+        let (path, mut rest) = (list.index(i), new.clone());
+        if new.text(&["name"]) != old.text(&["name"]) {
+            errors
+                .push(FieldError::forbidden(&path.child("name"), "volumes may not be renamed or reordered on resize"));
+            continue;
+        }
+        if [new, old].iter().all(|volume| volume.field(&["emptyDir"]).is_some()) {
+            let limit = |volume: &Value| Quantity::parse(volume.text(LIMIT)).ok();
+            if limit(new) != limit(old) && new.text(&["emptyDir", "medium"]) != "Memory" {
+                let detail = "sizeLimit is only mutable for memory-backed emptyDir volumes";
+                errors.push(FieldError::forbidden(&path.child("emptyDir.sizeLimit"), detail));
+            }
+            copy_field(&mut rest, old, LIMIT);
+        }
+        if rest != *old {
+            let detail = "only sizeLimit of memory-backed emptyDir volumes is mutable on resize";
+            errors.push(FieldError::forbidden(&path, detail));
         }
     }
 }
@@ -169,7 +201,7 @@ mod tests {
 
     fn errors(new: &Value, old: &Value) -> Vec<String> {
         let mut errors = Errors::new();
-        Resize.validate(new, old, Features::NEWEST, &mut errors);
+        Resize.validate(new, old, Features::of(KubernetesVersion::V1_37), &mut errors);
         errors.iter().map(ToString::to_string).collect()
     }
 

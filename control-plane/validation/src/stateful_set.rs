@@ -3,10 +3,11 @@
 //! Upstream: `pkg/registry/apps/statefulset`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, dns_label_errors};
-use features::{Features, Gate};
+use features::{Features, Gate, KubernetesVersion};
 use serde_json::{Map, Value, json};
 
 use super::checks::{Errors, invalid_each, not_negative};
+use super::immutable::immutable_in;
 use super::int_or_percent::IntOrPercent;
 use super::values::{each, fill, fill_text, get_mut, map_in};
 use super::workload_checks as workload;
@@ -21,6 +22,13 @@ const MUTABLE_FIELDS: [&str; 7] = [
     "ordinals",
     "revisionHistoryLimit",
     "persistentVolumeClaimRetentionPolicy",
+];
+/// The other fields, with the Go types in which errors show them.
+const IMMUTABLE_FIELDS: [(&str, &str); 4] = [
+    ("selector", "*metav1.LabelSelector"),
+    ("volumeClaimTemplates", "[]core.PersistentVolumeClaim"),
+    ("serviceName", "s"),
+    ("podManagementPolicy", "s"),
 ];
 const COUNTS: [&str; 7] = [
     "replicas",
@@ -64,7 +72,7 @@ impl RestStrategy for StatefulSet {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
         let path = FieldPath::root("spec");
-        strategies(spec, &path, errors);
+        strategies(spec, self.features.enabled(Gate::StatefulSetRecreateStrategy), &path, errors);
         let claims = path.child("volumeClaimTemplates");
         for (i, claim) in spec.list(&["volumeClaimTemplates"]).iter().enumerate() {
             let claim = claim.field(&["spec"]).unwrap_or(&Value::Null);
@@ -82,9 +90,16 @@ impl RestStrategy for StatefulSet {
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
         let path = FieldPath::root("spec");
-        strategies(spec, &path, errors);
+        let was_recreate = old.text(&["spec", "updateStrategy", "type"]) == "Recreate";
+        strategies(spec, was_recreate || self.features.enabled(Gate::StatefulSetRecreateStrategy), &path, errors);
         numbers(spec, &path, errors);
         pods(spec, old.field(&["spec"]), self.features, &path, errors);
+        if self.features.since(KubernetesVersion::V1_37) {
+            for (field, go_type) in IMMUTABLE_FIELDS {
+                immutable_in(self.features, go_type, [object, old], &["spec", field], errors);
+            }
+            return;
+        }
         let fixed = |object: &Value| {
             let mut spec = object.map(&["spec"]).cloned().unwrap_or_default();
             spec.retain(|field, _| !MUTABLE_FIELDS.contains(&field.as_str()));
@@ -147,14 +162,14 @@ fn update_strategy(spec: &mut Value, features: Features) {
 }
 
 /// Validates a StatefulSet's pod management policy, update strategy and claim retention policy.
-fn strategies(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn strategies(spec: &Value, allows_recreate: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let policy = spec.text(&["podManagementPolicy"]);
     if !matches!(policy, "OrderedReady" | "Parallel") {
         let path = path.child("podManagementPolicy");
         let detail = "must be 'OrderedReady' or 'Parallel'";
         errors.push(FieldError::invalid(&path, policy, detail));
     }
-    strategy(spec, &path.child("updateStrategy"), errors);
+    strategy(spec, allows_recreate, &path.child("updateStrategy"), errors);
     let retention = path.child("persistentVolumeClaimRetentionPolicy");
     if let Some(policy) = spec.field(&["persistentVolumeClaimRetentionPolicy"]) {
         for field in ["whenDeleted", "whenScaled"] {
@@ -191,14 +206,18 @@ fn pods(spec: &Value, old: Option<&Value>, features: Features, path: &FieldPath<
     errors.extend(again);
 }
 
-fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+fn strategy(spec: &Value, allows_recreate: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(strategy) = spec.field(&["updateStrategy"]) else {
         return;
     };
     let rolling = strategy.field(&["rollingUpdate"]);
     let rolling_path = path.child("rollingUpdate");
-    match (strategy.text(&["type"]), rolling) {
-        ("OnDelete", Some(rolling)) => {
+    let name = match strategy.text(&["type"]) {
+        "Recreate" if !allows_recreate => "",
+        name => name,
+    };
+    match (name, rolling) {
+        ("OnDelete" | "Recreate", Some(rolling)) => {
             let shown = as_internal("apps.RollingUpdateStatefulSetStrategy", rolling);
             let detail = "only allowed for updateStrategy 'RollingUpdate'";
             errors.push(FieldError::invalid(&rolling_path, shown, detail));
@@ -214,10 +233,14 @@ fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
                 amount.at_most_all(&path, errors);
             }
         }
-        ("OnDelete" | "RollingUpdate", None) => {}
+        ("OnDelete" | "Recreate" | "RollingUpdate", None) => {}
         _ => {
             let shown = as_internal("apps.StatefulSetUpdateStrategy", strategy);
-            let detail = "must be 'RollingUpdate' or 'OnDelete'";
+            let detail = if allows_recreate {
+                "must be 'RollingUpdate', 'OnDelete', or 'Recreate'"
+            } else {
+                "must be 'RollingUpdate' or 'OnDelete'"
+            };
             errors.push(FieldError::invalid(path, shown, detail));
         }
     }

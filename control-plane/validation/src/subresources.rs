@@ -65,6 +65,7 @@ const TABLE: &[SubresourceUpdate] = &[
             &["spec", "initContainers", EACH, "resources"],
             &["spec", "initContainers", EACH, "resizePolicy"],
             &["spec", "resources"],
+            &["spec", "volumes"],
         ],
         keeps: METADATA,
         strategy: &resize::Resize,

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use crate::check::{created, stored, updated};
 use crate::{RestStrategy, strategy_for};
 
-/// Calls `produce` under Kubernetes 1.36 and under 1.37, and asserts that its messages contain `expected[0]` and `expected[1]`
-/// respectively. An empty string means that there must be no messages.
+/// Calls `produce` under each Kubernetes version from the oldest on, and asserts that its messages contain that version's entry of
+/// `expected`. An empty string means that there must be no messages.
 #[track_caller]
-fn check(produce: impl Fn(Features) -> Vec<String>, expected: [&str; 2]) {
-    for (version, expected) in [KubernetesVersion::V1_36, KubernetesVersion::V1_37].into_iter().zip(expected) {
+fn check<const N: usize>(produce: impl Fn(Features) -> Vec<String>, expected: [&str; N]) {
+    for (version, expected) in KubernetesVersion::SUPPORTED.into_iter().zip(expected) {
         let found = produce(Features::of(version)).join("\n");
         assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{version}: {found}");
     }
@@ -84,11 +84,11 @@ fn autoscaler_may_scale_to_zero_since_1_37() {
 }
 
 #[test]
-fn errors_about_csi_attach_required_and_attach_error_length_are_corrected_in_1_37() {
+fn errors_about_csi_attach_required_and_attach_error_length_are_corrected_in_later_versions() {
     let driver = |attach: bool| json!({"spec": {"attachRequired": attach}});
     let errors =
         |features| updated(&*strategy_for("storage.k8s.io", "CSIDriver", features), driver(false), &driver(true));
-    check(errors, ["spec.attachedRequired", "spec.attachRequired"]);
+    check(errors, ["spec.attachedRequired", "spec.attachedRequired", "spec.attachRequired"]);
     let attachment = json!({"status": {"attachError": {"message": "x".repeat(1025)}}});
     let errors = |features| status_errors(&*strategy_for("storage.k8s.io", "VolumeAttachment", features), &attachment);
     check(errors, ["more than 262144 bytes", "more than 1024 bytes"]);
@@ -157,7 +157,7 @@ fn since_1_37_update_may_keep_cap_sys_admin_with_allow_privilege_escalation_fals
 fn pod_cidrs_of_a_node_cannot_be_cleared() {
     let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"]}});
     let errors = |features| update_errors("Node", &json!({"spec": {}}), &old, features);
-    check(errors, ["may not change podCIDR", "field cannot be cleared once set"]);
+    check(errors, ["may not change podCIDR", "may not change podCIDR", "field cannot be cleared once set"]);
 }
 
 #[test]
@@ -174,4 +174,72 @@ fn selinux_change_policy_may_be_mount_option_since_1_37() {
     pod["spec"]["securityContext"] = json!({"seLinuxChangePolicy": "MountOption"});
     let errors = |features| created(&*strategy_for("", "Pod", features), pod.clone());
     check(errors, ["supported values: \"Recursive\"", ""]);
+}
+
+#[test]
+fn fields_of_the_gates_that_1_38_turns_on_are_validated() {
+    let container = |patch: Value| json!({"containers": pod(patch)["spec"]["containers"]});
+    let probe = |action: Value| container(json!({"livenessProbe": action}));
+    let signal = |name: &str, os: Value| json!({"os": os, "containers": container(json!({"lifecycle": {"stopSignal": name}}))["containers"]});
+    let volume = |kind: &str, source: Value| json!({"volumes": [{"name": "v", kind: source}]});
+    let limits = |cpu: &str| json!({"limits": {"cpu": cpu}, "requests": {"cpu": "1"}});
+    let init = |cpu| json!({"resources": limits("2"), "initContainers": [{"name": "i", "image": "i", "resources": limits(cpu)}]});
+    for (spec, expected) in [
+        (probe(json!({"httpGet": {"port": 1, "protocol": "HTTP2"}})), ""),
+        (probe(json!({"httpGet": {"port": 1, "protocol": "HTTP2", "scheme": "HTTPS"}})), "only supported with HTTP"),
+        (probe(json!({"httpGet": {"port": 1, "protocol": "HTTP2", "host": "a"}})), "host: Invalid value"),
+        (probe(json!({"grpc": {"port": 1, "mode": "tls"}})), "grpc.mode: Unsupported value"),
+        (signal("SIGRTMIN+3", json!({"name": "linux"})), ""),
+        (signal("SIGUSR1", json!({"name": "windows"})), "stopSignal: Unsupported value"),
+        (signal("SIGUSR1", Value::Null), "empty `spec.os.name`"),
+        (volume("emptyDir", json!({"mode": 0o1777})), ""),
+        (volume("emptyDir", json!({"mode": 0o2000})), "between 0 and 01777"),
+        (volume("secret", json!({"secretName": "s", "defaultUser": -1})), "secret.defaultUser: Invalid value"),
+        (init("2"), ""),
+        (init("3"), "spec.initContainers[0].resources.limits[cpu]"),
+        (json!({"podNetwork": "Default"}), ""),
+        (json!({"podNetwork": "Isolated"}), "spec.podNetwork: Forbidden"),
+    ] {
+        let mut pod = pod(json!({}));
+        json_patch::merge(&mut pod["spec"], &spec);
+        let found = created(&*strategy_for("", "Pod", Features::of(KubernetesVersion::V1_38)), pod).join("\n");
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{spec}: {found}");
+    }
+}
+
+#[test]
+fn recreate_strategy_and_the_annotations_of_pod_groups_begin_with_1_38() {
+    let workload = |annotations: Value, strategy: &str| {
+        let labels = json!({"a": "b"});
+        let template = json!({"metadata": {"labels": labels}, "spec": pod(json!({}))["spec"]});
+        let spec =
+            json!({"selector": {"matchLabels": labels}, "template": template, "updateStrategy": {"type": strategy}});
+        json!({"metadata": {"name": "w", "annotations": annotations}, "spec": spec})
+    };
+    let errors = |kind, object: &Value, features| created(&*strategy_for("apps", kind, features), object.clone());
+    let recreated = workload(json!({}), "Recreate");
+    check(|features| errors("StatefulSet", &recreated, features), ["or 'OnDelete'", "or 'OnDelete'", ""]);
+    let half = workload(json!({"scheduling.k8s.io/workload-name": "w"}), "");
+    check(|features| errors("Deployment", &half, features), ["", "", "group-template-name]: Required value"]);
+}
+
+#[test]
+fn resize_may_change_only_the_size_of_a_volume_in_memory_and_only_since_1_38() {
+    let with = |medium: &str, size: &str| {
+        let mut pod = pod(json!({}));
+        pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {"medium": medium, "sizeLimit": size}}]);
+        stored(&*strategy_for("", "Pod", Features::NEWEST), pod)
+    };
+    let resize = crate::subresource_update_for("", "pods", "resize").expect("a subresource");
+    let outcome = |old: &Value, requested: &Value, features| {
+        let mut errors = FieldErrors::new();
+        let mut new = resize.of(requested, old, &mut errors);
+        resize.strategy.prepare(&mut new, old, Timestamp::now(), features);
+        resize.strategy.validate(&new, old, features, &mut errors);
+        let size = new["spec"]["volumes"][0]["emptyDir"]["sizeLimit"].to_string();
+        errors.iter().map(ToString::to_string).chain([size]).collect()
+    };
+    check(|features| outcome(&with("Memory", "1Mi"), &with("Memory", "2Mi"), features), ["1Mi", "1Mi", "2Mi"]);
+    check(|features| outcome(&with("", "1Mi"), &with("", "2Mi"), features), ["1Mi", "1Mi", "only mutable for memory"]);
+    check(|features| outcome(&with("Memory", "1Mi"), &with("", "1Mi"), features), ["1Mi", "1Mi", "only sizeLimit"]);
 }

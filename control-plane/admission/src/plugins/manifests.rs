@@ -23,6 +23,7 @@ use crate::interfaces::Attributes;
 use crate::metrics;
 
 const FIELD: &str = "staticManifestsDir";
+const ORDER: &str = "staticOrder";
 const WEBHOOK_CONFIGURATION: &str = "WebhookAdmissionConfiguration";
 
 /// An admission plugin that can load webhooks or policies from static manifest files.
@@ -88,7 +89,18 @@ impl Plugin {
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct Configuration {
     static_manifests_dir: PathBuf,
+    static_order: Option<StaticOrder>,
     kube_config_file: PathBuf,
+}
+
+/// When the mutating webhooks of manifest files run, relative to those of the API.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(super) enum StaticOrder {
+    #[default]
+    StaticFirst,
+    StaticLast,
+    /// All webhooks run in the order of their configurations' names.
+    ByName,
 }
 
 /// The objects from a directory of static admission manifests, validated, defaulted and sorted by name.
@@ -99,16 +111,20 @@ type Objects = Vec<Arc<Value>>;
 pub(super) struct Manifests {
     plugin: &'static Plugin,
     objects: Reloadable<Objects>,
+    pub(super) order: StaticOrder,
 }
 
 impl Manifests {
     /// Decodes a plugin's configuration, and loads the directory that it names, if any.
     pub fn open(plugin: &'static Plugin, document: Value, features: Features) -> Result<Option<Self>, ConfigError> {
-        let directory = plugin.decode(document)?.static_manifests_dir;
+        let Configuration { static_manifests_dir: directory, static_order, .. } = plugin.decode(document)?;
         if directory.as_os_str().is_empty() {
+            require(static_order.is_none(), ORDER, "may only be set when staticManifestsDir is set")?;
             return Ok(None);
         }
-
+        let order = static_order.unwrap_or_default();
+        let is_possible = order == StaticOrder::StaticFirst || plugin.name == MUTATING_WEBHOOKS.name;
+        require(is_possible, ORDER, "only mutating webhooks can have another order: remove this field")?;
         require(
             features.enabled(Gate::ManifestBasedAdmissionControlConfig),
             FIELD,
@@ -119,7 +135,7 @@ impl Manifests {
         require(directory.is_absolute(), FIELD, "must be an absolute path")?;
         let objects = Reloadable::open_directory(&directory, move |files| objects::load(plugin, files, features));
         let objects = objects.map_err(|error| ConfigError::field(FIELD, error))?;
-        Ok(Some(Self { plugin, objects }))
+        Ok(Some(Self { plugin, objects, order }))
     }
 
     /// Returns a digest of the manifest files from which the current webhooks and policies were loaded.

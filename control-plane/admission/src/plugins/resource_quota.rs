@@ -100,7 +100,7 @@ impl ResourceQuota {
         let matches = scope::matches(quota, group, resource, object, attributes.features);
         if matches
             && (group, resource) == ("", "pods")
-            && let Some(missing) = usage::missing_requests(object, &tracked)
+            && let Some(missing) = usage::missing_requests(object, &tracked, attributes.features)
         {
             return Err(forbid(attributes, format!("failed quota: {}: {missing}", quota.name())));
         }

@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/get.go`.
 
 use api_machinery::Status;
+use features::Gate;
 
 use crate::endpoints::Context;
 use crate::endpoints::options::{Query, VersionMatch};
@@ -23,7 +24,10 @@ impl Context {
         query.check_list(is_watch)?;
         // A cluster-scoped kind is in no namespace, though the path of a Namespace names one.
         let namespace = if resource.kind.namespaced { info.namespace.as_str() } else { "" };
-        let selection = Selection::new(&resource.kind, &query.label_selector, &query.field_selector)?;
+        let mut selection = Selection::new(&resource.kind, &query.label_selector, &query.field_selector)?;
+        if !query.shard_selector.is_empty() && self.features.enabled(Gate::ShardedListAndWatch) {
+            selection = selection.in_shard(&query.shard_selector)?;
+        }
         let name = if info.is_named { Some(info.name.as_str()) } else { selection.name() };
         if info.is_named && !query.field_selector.is_empty() && selection.name() != name {
             let why = "fieldSelector metadata.name doesn't match requested name";

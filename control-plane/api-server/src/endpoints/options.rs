@@ -33,6 +33,7 @@ pub(crate) enum VersionMatch {
 pub(crate) struct Query {
     pub label_selector: String,
     pub field_selector: String,
+    pub shard_selector: String,
     pub watch: bool,
     pub allow_watch_bookmarks: bool,
     pub send_initial_events: Option<bool>,
@@ -102,6 +103,7 @@ impl Query {
             }
             let text = value.as_ref();
             match key.as_ref() {
+                "shardSelector" => query.shard_selector = value.into_owned(),
                 "labelSelector" => query.label_selector = value.into_owned(),
                 "fieldSelector" => query.field_selector = value.into_owned(),
                 "watch" => query.watch = query_bool(text),

@@ -94,7 +94,7 @@ impl<'a> Unparsed<'a> {
         }
         let managed_fields = Some(list.into());
         let mut object = parse_stored(&rest)?;
-        resource.stale_fields.remove_from(&mut object);
+        resource.bring_up_to_date(&mut object);
         Some((object, Self { managed_fields, spec, untouched }))
     }
 

@@ -20,8 +20,9 @@ mod watch_body;
 
 use std::sync::Arc;
 
-use api_machinery::{Kind, Status, Verb, Verbs};
+use api_machinery::{Kind, Reason, Status, Verb, Verbs};
 use auth::RequestInfo;
+use features::{Features, KubernetesVersion};
 use http::Method;
 
 use crate::aggregator;
@@ -50,7 +51,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     if let Some(remote) = core.aggregator.remote_for(&cx.info) {
         return Box::pin(aggregator::proxy(&cx, &remote, body)).await;
     }
-    let resource = find(core, &cx.info).await?;
+    let resource = find(core, &cx.info, cx.features).await?;
     let accepted = Accepted::of(&cx.headers, offered(&resource, &cx.info));
     let cx = Context { accepted: accepted.clone().unwrap_or_default(), ..cx };
     if has_route(&resource.kind, &cx.info) && !subresources::has_own_form(&cx.info) {
@@ -85,7 +86,7 @@ fn offered(resource: &Resource, info: &RequestInfo) -> Offered {
 }
 
 /// The resource that a request is about.
-async fn find(core: &Core, info: &RequestInfo) -> Result<Arc<Resource>, Status> {
+async fn find(core: &Core, info: &RequestInfo, features: Features) -> Result<Arc<Resource>, Status> {
     let find = || core.registry.resource(&info.group, &info.version, &info.resource);
     if let Some(resource) = find() {
         return Ok(resource);
@@ -94,7 +95,13 @@ async fn find(core: &Core, info: &RequestInfo) -> Result<Arc<Resource>, Status> 
     if info.group.contains('.') {
         Box::pin(core.registry.catch_up(&core.caches)).await?;
     }
-    find().ok_or_else(Status::no_such_path)
+    find().ok_or_else(|| {
+        if features.since(KubernetesVersion::V1_38) && !core.registry.snapshot().serves(&info.group, &info.version) {
+            Status::new(404, Reason::NotFound, "404 page not found")
+        } else {
+            Status::no_such_path()
+        }
+    })
 }
 
 async fn run_on(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {

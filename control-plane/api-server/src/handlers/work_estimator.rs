@@ -49,7 +49,8 @@ pub(crate) fn seats(core: &Core, request: &RequestDigest<'_>, query: &Query, bod
     }
     let resource = core.registry.resource(request.api_group, request.api_version, request.resource);
     let stored = resource.and_then(|r| Some(r.source()?.len())).unwrap_or(0);
-    let is_page = query.page_limit() > 0 && query.label_selector.is_empty() && query.field_selector.is_empty();
+    let selectors = [&query.label_selector, &query.field_selector, &query.shard_selector];
+    let is_page = query.page_limit() > 0 && selectors.iter().all(|selector| selector.is_empty());
     let scanned = if is_page { stored.min(query.limit) } else { stored };
     scanned.div_ceil(OBJECTS_PER_SEAT)
 }
@@ -108,6 +109,7 @@ fn steps_per_object(query: &Query) -> usize {
     STEPS_PER_OBJECT
         + terms(&query.label_selector) * STEPS_PER_LABEL
         + terms(&query.field_selector) * STEPS_PER_FIELD
+        + terms(&query.shard_selector) * STEPS_PER_FIELD
         + usize::from(into_the_past) * STEPS_INTO_THE_PAST
 }
 

@@ -270,7 +270,9 @@ pub(crate) fn invalid(resource: &Resource, object: &Value, errors: FieldErrors) 
         return Ok(());
     }
     // Clients may give a custom resource another kind, which is one of the errors.
-    let kind = if resource.kind.is_custom() { object.kind() } else { &resource.kind.kind };
+    let (kind, plural) =
+        if resource.kind.is_custom() { (object.kind(), "") } else { (&*resource.kind.kind, &*resource.kind.plural) };
+    let errors = validation::restate(plural, object, resource.features, errors);
     Err(Status::invalid(&resource.kind.storage_group, kind, object.name(), &errors))
 }
 

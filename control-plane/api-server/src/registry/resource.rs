@@ -109,11 +109,17 @@ impl Resource {
     /// storage version for a built-in kind, and the served version for a custom resource.
     pub fn parse(&self, current: &CachedObject) -> Value {
         let mut object = current.parse();
-        self.stale_fields.remove_from(&mut object);
+        self.bring_up_to_date(&mut object);
         if let (Some(conversion), Some(_)) = (&self.conversion, &self.crd_state) {
             conversion.to_served(&mut object);
         }
         object
+    }
+
+    /// Adjusts a stored object to the cluster's current version, which may differ from the one that wrote it.
+    pub fn bring_up_to_date(&self, object: &mut Value) {
+        self.stale_fields.remove_from(object);
+        self.strategy().default_stored(object);
     }
 
     /// Encodes an object for the store. The object is in the version on which the kind's strategy works.

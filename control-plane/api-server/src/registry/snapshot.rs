@@ -58,6 +58,10 @@ impl RegistrySnapshot {
         self.by_group.get(group)?.get(version)?.get(plural)
     }
 
+    pub fn serves(&self, group: &str, version: &str) -> bool {
+        self.by_group.get(group).is_some_and(|versions| versions.contains_key(version))
+    }
+
     /// Returns the resource with this group and plural name in its preferred version.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<&Arc<Resource>> {
         let version = self.table.group_resource(group, plural)?.versions.first()?;

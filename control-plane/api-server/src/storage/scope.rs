@@ -85,6 +85,10 @@ impl Scope {
         self.selection.node()
     }
 
+    pub fn shard(&self) -> Option<&cel::ShardSelector> {
+        self.selection.shard()
+    }
+
     /// Returns whether the scope has no selector that filters objects, so that it covers every object in its range of keys.
     pub fn is_unfiltered(&self) -> bool {
         self.selection.is_everything()

@@ -7,6 +7,7 @@ mod fields;
 mod labels;
 
 use api_machinery::{FieldSelector, Kind, LabelLookup, LabelSelector, Status};
+use cel::ShardSelector;
 
 use crate::storage::cache::CachedObject;
 use fields::Fields;
@@ -22,11 +23,12 @@ impl LabelLookup for CachedObject {
     }
 }
 
-/// The label selector and the field selector of a request.
+/// The label selector, the field selector and the shard selector of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     labels: Labels,
     fields: Fields,
+    shard: Option<ShardSelector>,
 }
 
 impl Selection {
@@ -52,15 +54,36 @@ impl Selection {
         let parsed = FieldSelector::parse(fields).map_err(|e| Status::bad_request(e.0))?;
         check_terms("fieldSelector", parsed.terms().len())?;
         let fields = Fields::new(kind, &parsed)?;
-        Ok(Self { labels, fields })
+        Ok(Self { labels, fields, shard: None })
+    }
+
+    /// Narrows the selection to the objects of one shard.
+    ///
+    /// # Errors
+    ///
+    /// Returns 400 for a selector that is malformed or too large.
+    pub fn in_shard(self, selector: &str) -> Result<Self, Status> {
+        let shard = selector.parse::<ShardSelector>().map_err(|error| Status::bad_request(error.to_string()))?;
+        if shard.terms() > TERMS_LIMIT {
+            let why = format!("shardSelector has {} ranges, the limit is {TERMS_LIMIT}: merge them", shard.terms());
+            return Err(Status::bad_request(why));
+        }
+        Ok(Self { shard: Some(shard), ..self })
+    }
+
+    pub fn shard(&self) -> Option<&ShardSelector> {
+        self.shard.as_ref()
     }
 
     pub fn is_everything(&self) -> bool {
-        self.labels.is_everything() && self.fields.is_everything()
+        self.labels.is_everything() && self.fields.is_everything() && self.shard.is_none()
     }
 
     pub fn matches(&self, object: &CachedObject) -> bool {
-        self.fields.match_object(object) && self.labels.match_object(object)
+        let has_object = |shard: &ShardSelector| shard.contains(&object.field(shard.field()).unwrap_or_default());
+        self.fields.match_object(object)
+            && self.labels.match_object(object)
+            && self.shard.as_ref().is_none_or(has_object)
     }
 
     /// Returns the name that objects must have, if the field selector requires one.

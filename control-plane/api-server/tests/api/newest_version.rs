@@ -5,6 +5,7 @@ use api_client::Verb;
 use api_server::{MemoryStore, Op, Store, Txn};
 use features::KubernetesVersion;
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
 
 use crate::server::start_at;
 use crate::{MAPS, map};
@@ -119,4 +120,56 @@ async fn request_may_have_hundreds_of_headers() {
     let headers = "X-Group: a\r\n".repeat(500);
     let (head, _) = server.http(&format!("GET {MAPS} HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
     assert!(head.to_lowercase().starts_with("http/1.1 200"), "{head}");
+}
+
+#[tokio::test]
+async fn pod_with_an_http_probe_can_be_updated_after_the_version_was_raised_or_lowered() {
+    const POD: &str = "/api/v1/namespaces/default/pods/p";
+    const PROTOCOL: &str = "/spec/containers/0/livenessProbe/httpGet/protocol";
+    let store = MemoryStore::default();
+    let mut pod = crate::pod("p");
+    pod["spec"]["containers"][0]["livenessProbe"] = json!({"httpGet": {"port": 80}});
+    let first = start_at(KubernetesVersion::V1_37, &store).await;
+    let mut pod = first.post("/api/v1/namespaces/default/pods", &pod).await.expect("created");
+    let spec = pod["spec"].clone();
+    for (version, expected) in [(KubernetesVersion::V1_38, Some(&json!("HTTP1"))), (KubernetesVersion::V1_37, None)] {
+        // As a client whose types lack the field sends it.
+        pod["spec"] = spec.clone();
+        pod["metadata"]["labels"] = json!({"version": version});
+        pod = start_at(version, &store).await.put(POD, &pod).await.expect("updated");
+        assert_eq!((pod.pointer(PROTOCOL), &pod["metadata"]["generation"]), (expected, &json!(1)), "{version}");
+    }
+}
+
+#[tokio::test]
+async fn shards_divide_a_list_and_a_watch_among_themselves() {
+    let store = MemoryStore::default();
+    let server = start_at(KubernetesVersion::V1_38, &store).await;
+    for number in 0..40 {
+        server.post(MAPS, &map(&format!("m{number}"), "")).await.expect("created");
+    }
+    let names = |list: &Value| -> Vec<String> {
+        list["items"].as_array().expect("a list").iter().map(|item| item["metadata"]["name"].to_string()).collect()
+    };
+    let query =
+        |start: &str, end: &str| format!("shardSelector=shardRange(object.metadata.uid,%27{start}%27,%27{end}%27)");
+    let lower = query("0x0000000000000000", "0x8000000000000000");
+    let mut found = Vec::new();
+    for shard in [&lower, &query("0x8000000000000000", "0x10000000000000000")] {
+        let list = server.get(&format!("{MAPS}?{shard}")).await.expect("listed");
+        assert!(list["metadata"]["shardInfo"]["selector"].as_str().is_some_and(|text| text.starts_with("shardRange(")));
+        let watch = format!("GET {MAPS}?{shard}&watch=1&timeoutSeconds=1 HTTP/1.0\r\n\r\n");
+        let mut events = String::new();
+        server.http(&watch).await.1.read_to_string(&mut events).await.expect("the watch ends");
+        assert_eq!(events.matches("\"ADDED\"").count(), names(&list).len());
+        found.extend(names(&list));
+    }
+    found.sort();
+    let all = names(&server.get(MAPS).await.expect("listed"));
+    assert_eq!(found, all);
+    assert_eq!(server.get(&format!("{MAPS}?shardSelector=x")).await.expect_err("rejected").code, 400);
+
+    // Without `shardInfo`, a client knows that it must filter the list itself.
+    let list = start_at(KubernetesVersion::V1_37, &store).await.get(&format!("{MAPS}?{lower}")).await.expect("listed");
+    assert_eq!((names(&list), list["metadata"].get("shardInfo")), (all, None));
 }

@@ -27,6 +27,7 @@ pub(super) const ROWS: &[Row] = &[
     ("containsCIDR", CostRule::HoldsNetwork, contains_cidr, &["cidr.(string): bool", "cidr.(cidr): bool"]),
     ("prefixLength", CostRule::ONE, prefix_length, &["cidr.(): int"]),
     ("masked", CostRule::ONE, masked, &["cidr.(): cidr"]),
+    ("isMask", CostRule::ONE, is_mask, &["cidr.(): bool"]),
 ];
 
 const TEST: &[&str] = &["ip.(): bool"];
@@ -295,6 +296,13 @@ fn contains_cidr<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult
 fn prefix_length<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Cidr(network))] => Ok(Value::Int(network.length.into())),
+        _ => Err(Error::no_such_overload()),
+    }
+}
+
+fn is_mask<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
+    match arguments {
+        [Value::Library(Library::Cidr(network))] => Ok(Value::Bool(*network == network.masked())),
         _ => Err(Error::no_such_overload()),
     }
 }

@@ -87,6 +87,9 @@ fn range<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'
     let [Value::Int(end)] = arguments else {
         return Err(Error::no_such_overload());
     };
+    if *end < 0 && tracker.version >= features::KubernetesVersion::V1_37 {
+        return Err(format!("lists.range: size must be non-negative, got {end}").into());
+    }
     // Computed before it is made: the cost is one for each item.
     let count = u64::try_from(*end).unwrap_or(0);
     tracker.afford(count)?;

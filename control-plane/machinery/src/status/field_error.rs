@@ -225,6 +225,18 @@ impl FieldError {
         Self::new(FieldErrorType::TooMany, field, Some(actual.into()), format!("must have at most {max} {items}"))
     }
 
+    /// Creates the error for a list of fewer than `min` items.
+    pub fn too_few(field: &FieldPath<'_>, actual: usize, min: usize) -> Self {
+        let items = if min == 1 { "item" } else { "items" };
+        Self::new(FieldErrorType::TooFew, field, Some(actual.into()), format!("must have at least {min} {items}"))
+    }
+
+    /// Creates the error for a value of fewer than `min` characters.
+    pub fn too_short(field: &FieldPath<'_>, min: usize) -> Self {
+        let characters = if min == 1 { "character" } else { "characters" };
+        Self::new(FieldErrorType::TooShort, field, None, format!("must be at least {min} {characters}"))
+    }
+
     /// Creates the error for a failure of the validation itself.
     pub fn internal(field: &FieldPath<'_>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorType::Internal, field, None, detail)

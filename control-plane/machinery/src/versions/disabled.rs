@@ -8,6 +8,9 @@ use serde_json::Value;
 use super::paths::FieldPaths;
 use crate::schema::{Definition, Field, Schema, TypeId};
 
+/// The gates whose fields validation rejects. A pod that lost them would run with less protection than its author asked for.
+pub(super) const REJECTED: [Gate; 2] = [Gate::NetworkIsolatedPods, Gate::SecurityProfileOCI];
+
 /// The fields of one type whose feature gates are off.
 #[derive(Debug, Default)]
 pub struct DisabledFields(FieldPaths<Gate>);
@@ -15,7 +18,7 @@ pub struct DisabledFields(FieldPaths<Gate>);
 impl DisabledFields {
     pub fn new(id: TypeId, features: Features) -> Self {
         let disabled = |field: &Field| {
-            let gate = field.gate.filter(|gate| !features.enabled(*gate))?;
+            let gate = field.gate.filter(|gate| !features.enabled(*gate) && !REJECTED.contains(gate))?;
             Some((field.name, gate))
         };
         let select = |definition: &Definition| -> Vec<_> { definition.fields.iter().filter_map(disabled).collect() };

@@ -203,3 +203,37 @@ fn metadata_types_and_references_to_other_objects_are_the_same_in_all_versions()
         assert_eq!(described(Schema::of(version)), described(Schema::newest()), "{version}");
     }
 }
+
+#[test]
+fn lowering_from_1_38_names_what_objects_would_lose() {
+    let probing = |protocol: &str| pod(json!({"containers": [{"livenessProbe": {"httpGet": {"protocol": protocol}}}]}));
+    let recreated = object("apps/v1", "StatefulSet", json!({"spec": {"updateStrategy": {"type": "Recreate"}}}));
+    let of_devices = |kind: &str, rest: Value| object("resource.k8s.io/v1", kind, rest);
+    let ranged = |step: &str| {
+        let capacity = json!({"m": {"requestPolicy": {"validRange": {"min": "1", "step": step}}}});
+        of_devices("ResourceSlice", json!({"spec": {"devices": [{"capacity": capacity}]}}))
+    };
+    let skipping = json!({"status": {"allocation": {"devices": {"results": [{"skipNodeOperations": ["*"]}]}}}});
+    let masking = json!({"spec": {"selectors": [{"cel": {"expression": "cidr('::/0').isMask()"}}]}});
+    let newest = Features::of(KubernetesVersion::V1_38);
+    let lost = |object: &Value, from: Features| {
+        let table = KindTable::of(newest);
+        let kind = table.iter().find(|kind| kind.kind == object.kind()).expect("a built-in kind");
+        Change::of(kind, object, from, NEW).lost_fields.join(" ")
+    };
+    for (object, expected) in [
+        (probing("HTTP1"), ""),
+        (probing("HTTP2"), "spec.containers[0].livenessProbe.httpGet.protocol"),
+        (object("v1", "Pod", json!({"status": {"containerStatuses": [{"stopSignal": "SIGTERM"}]}})), ""),
+        (recreated.clone(), "spec.updateStrategy.type"),
+        (ranged("2Gi"), ""),
+        (ranged("500m"), "spec.devices[0].capacity[m].requestPolicy.validRange.step"),
+        (of_devices("DeviceTaintRule", json!({"spec": {"deviceSelector": {"all": true}}})), "spec.deviceSelector.all"),
+        (of_devices("ResourceClaim", skipping), "status.allocation.devices.results[0].skipNodeOperations"),
+        (of_devices("DeviceClass", masking), "spec.selectors[0].cel.expression"),
+    ] {
+        assert_eq!(lost(&object, newest), expected);
+    }
+    let switched_off = newest.with(Gate::StatefulSetRecreateStrategy, false);
+    assert_eq!(lost(&recreated, switched_off), "spec.updateStrategy.type");
+}

@@ -3,7 +3,9 @@
 use features::{Features, Gate, KubernetesVersion};
 use serde_json::Value;
 
+use super::disabled::REJECTED;
 use super::paths::FieldPaths;
+use crate::Quantity;
 use crate::kind::Kind;
 use crate::meta::ObjectExt;
 use crate::schema::{Definition, DefinitionForm, Schema, Type, TypeId};
@@ -18,11 +20,21 @@ const REPORTS: [(&str, &str); 3] = [
 
 /// The default values that a feature sets in every object of a type. Each entry holds the type, the field, and the value as JSON. Each of
 /// these values selects the same behavior as if the feature did not exist.
-const DEFAULTS: [(&str, &str, &str); 2] = [
+const DEFAULTS: [(&str, &str, &str); 3] = [
     ("CSIDriverSpec", "preventPodSchedulingIfMissing", "false"),
+    ("HTTPGetAction", "protocol", "\"HTTP1\""),
     ("RollingUpdateStatefulSetStrategy", "maxUnavailable", "1"),
 ];
 
+/// The values that need a feature gate although their field has none. Each entry holds the type, the field, and the value.
+const GATED_VALUES: [(&str, &str, &str, Gate); 2] = [
+    ("PodSecurityContext", "seLinuxChangePolicy", "MountOption", Gate::SELinuxMount),
+    ("StatefulSetUpdateStrategy", "type", "Recreate", Gate::StatefulSetRecreateStrategy),
+];
+
+/// The calls of CEL functions that not all versions have, each with the first version that has it.
+const CEL_CALLS: [(&str, KubernetesVersion); 2] =
+    [(".includes(", KubernetesVersion::V1_37), (".isMask(", KubernetesVersion::V1_38)];
 const GROUPS_WITH_CEL: [&str; 3] = ["admissionregistration.k8s.io", "apiextensions.k8s.io", "resource.k8s.io"];
 /// The suffixes by which a field's path shows that the field holds a CEL expression.
 const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
@@ -32,6 +44,12 @@ const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
 /// that a feature sets in every object. [`Kind::is_served`] checks whether the kind itself is served.
 pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<String> {
     search(kind, object, features).found
+}
+
+/// Returns the paths of the object's fields that restrict a pod in a way that Xebec lacks, and that the API therefore rejects.
+pub fn unenforced(kind: &Kind, object: &Value) -> Vec<String> {
+    let with_them = REJECTED.into_iter().fold(Features::NEWEST, |features, gate| features.with(gate, true));
+    Change::of(kind, object, with_them, Features::NEWEST).lost_fields
 }
 
 /// The effect that a change of the cluster's Kubernetes version or feature gates has on one object.
@@ -48,6 +66,9 @@ impl Change {
     pub fn of(kind: &Kind, object: &Value, from: Features, to: Features) -> Self {
         let Search { found: mut lost_fields, sysctls, .. } = search(kind, object, to);
         if !lost_fields.is_empty() {
+            // An object keeps such a value while its gate is off, and a lower version would misread or reject it.
+            let of_values = [Gate::StatefulSetRecreateStrategy, Gate::DRAFractionalCapacityRange].into_iter();
+            let from = of_values.fold(from, |from, gate| from.with(gate, gate.default_in(from.version())));
             let before = unavailable(kind, object, from);
             lost_fields.retain(|path| !before.contains(path));
         }
@@ -79,8 +100,10 @@ fn search(kind: &Kind, object: &Value, features: Features) -> Search {
     {
         search.found.push("spec.minReplicas".to_owned());
     }
-    if features.version() < KubernetesVersion::V1_37 && GROUPS_WITH_CEL.contains(&group) {
-        calls_of(".includes(", object, "", &mut search.found);
+    for (call, since) in CEL_CALLS {
+        if !features.since(since) && GROUPS_WITH_CEL.contains(&group) {
+            calls_of(call, object, "", &mut search.found);
+        }
     }
     search
 }
@@ -143,15 +166,13 @@ impl Search {
 
     fn field(&mut self, holder: TypeId, name: &str, value: &Value, path: &str) {
         let definition = self.schema.definition(holder);
-        match (definition.short_name(), name, value.as_str()) {
-            ("Sysctl", "name", Some(sysctl)) => self.sysctls.push(sysctl.to_owned()),
-            ("PodSecurityContext", "seLinuxChangePolicy", Some("MountOption"))
-                if !self.features.enabled(Gate::SELinuxMount) =>
-            {
-                self.found.push(path.to_owned());
-                return;
-            }
-            _ => {}
+        let place = (definition.short_name(), name, value.as_str().unwrap_or_default());
+        if let ("Sysctl", "name", sysctl) = place {
+            self.sysctls.push(sysctl.to_owned());
+        }
+        if gate_of_value(place).is_some_and(|gate| !self.features.enabled(gate)) {
+            self.found.push(path.to_owned());
+            return;
         }
         match definition.field(name) {
             Some(field) if field.gate.is_none_or(|gate| self.features.enabled(gate)) => {
@@ -162,6 +183,15 @@ impl Search {
             _ => self.found.push(path.to_owned()),
         }
     }
+}
+
+/// Returns the feature gate that the value of a field needs, if any. `place` is the type, the field, and the value.
+fn gate_of_value(place: (&str, &str, &str)) -> Option<Gate> {
+    if let ("CapacityRequestPolicyRange", _, amount) = place {
+        let is_fractional = Quantity::parse(amount).is_ok_and(|amount| amount.milli_value() % 1000 != 0);
+        return is_fractional.then_some(Gate::DRAFractionalCapacityRange);
+    }
+    GATED_VALUES.iter().find_map(|(holder, name, value, gate)| (place == (holder, name, value)).then_some(*gate))
 }
 
 fn is_in_any_version(holder: TypeId, name: &str) -> bool {

@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_machinery::{FieldError, FieldErrors, ListType, go_json, go_quote, member, same};
+use features::Features;
 use serde_json::{Map, Value};
 
 use super::compiled::{Additional, Check, Child, Node, Types, list_key};
@@ -40,23 +41,37 @@ impl Outcome {
 
 /// Validates `value` against the schema `node`, and adds the violations to `errors`. `old` is the value before an update. `prefix` is the
 /// value's field path, which is empty for the whole object.
-pub(super) fn check(node: &Node, value: &Value, old: Option<&Value>, prefix: &str, errors: &mut FieldErrors) {
+pub(super) fn check(
+    node: &Node,
+    value: &Value,
+    old: Option<&Value>,
+    prefix: &str,
+    features: Features,
+    errors: &mut FieldErrors,
+) {
     let are_changes_valid = old.is_some_and(|old| {
         let old = Old { value: old, node, skips_unchanged: true };
         check_location(node, value, Some(old), &Path::ROOT, None).valid
     });
     if !are_changes_valid {
-        check_whole(node, value, old, prefix, errors);
+        check_whole(node, value, old, prefix, features, errors);
     }
 }
 
 /// Validates the whole value against the schema `node`, without skipping unchanged parts, and adds the failures to `errors`. [`check`] must
 /// give the same result as this function.
-fn check_whole(node: &Node, value: &Value, old: Option<&Value>, prefix: &str, errors: &mut FieldErrors) {
+fn check_whole(
+    node: &Node,
+    value: &Value,
+    old: Option<&Value>,
+    prefix: &str,
+    features: Features,
+    errors: &mut FieldErrors,
+) {
     if check_node(node, value, None, &Path::ROOT, None).valid {
         return;
     }
-    let mut failures = Failures::new(prefix);
+    let mut failures = Failures::new(prefix, features);
     let old = old.map(|value| Old { value, node, skips_unchanged: false });
     check_location(node, value, old, &Path::ROOT, Some(&mut failures));
     failures.report(errors);
@@ -152,6 +167,18 @@ impl<'a> Checker<'a, '_, '_> {
 
     fn invalid(&mut self, ends: &str) {
         self.fail(ends, |value, field, message| FieldError::invalid(field, value, message));
+    }
+
+    /// Records that a list or map with `size` entries, or else a string, is smaller than `least`.
+    fn too_small(&mut self, ends: &str, size: Option<usize>, least: i64) {
+        let has_type = self.failures.as_ref().is_some_and(|failures| failures.has_types_for_minimums);
+        let least = usize::try_from(least).unwrap_or_default();
+        self.fail(ends, |value, field, message| match (size, has_type) {
+            (Some(size), true) => FieldError::too_few(field, size, least),
+            (Some(size), false) => FieldError::invalid(field, size, message),
+            (None, true) => FieldError::too_short(field, least),
+            (None, false) => FieldError::invalid(field, value, message),
+        });
     }
 
     /// Records a schema validation failure without a field path, as upstream does for some checks. `message` builds the text from the path
@@ -259,7 +286,7 @@ impl<'a> Checker<'a, '_, '_> {
                 true
             }
             Check::MinLength(least) if shorter(*least) => {
-                self.invalid(&format!("should be at least {least} chars long"));
+                self.too_small(&format!("should be at least {least} chars long"), None, *least);
                 true
             }
             Check::Pattern(pattern) => match pattern.matches(text) {
@@ -292,8 +319,7 @@ impl<'a> Checker<'a, '_, '_> {
         let size = items.len();
         match check {
             Check::MinItems(least) if (size as i64) < *least => {
-                let ends = format!("should have at least {least} items");
-                self.fail(&ends, |_, field, message| FieldError::invalid(field, size, message));
+                self.too_small(&format!("should have at least {least} items"), Some(size), *least);
             }
             Check::MaxItems(most) if size as i64 > *most => {
                 let ends = format!("should have at most {most} items");
@@ -312,8 +338,7 @@ impl<'a> Checker<'a, '_, '_> {
         let size = map.len();
         match check {
             Check::MinProperties(least) if (size as i64) < *least => {
-                let ends = format!("should have at least {least} properties");
-                self.fail(&ends, |_, field, message| FieldError::invalid(field, size, message));
+                self.too_small(&format!("should have at least {least} properties"), Some(size), *least);
             }
             Check::MaxProperties(most) if size as i64 > *most => {
                 let ends = format!("should have at most {most} properties");

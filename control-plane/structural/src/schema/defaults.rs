@@ -90,7 +90,7 @@ fn check_default(
     // Upstream takes any default where an integer or a string belongs.
     let either = node.types == Types::INT_OR_STRING && !default.is_string();
     if found.is_empty() && !either {
-        check::check(node, default, None, &path.to_string(), &mut found);
+        check::check(node, default, None, &path.to_string(), features, &mut found);
     }
     if found.is_empty() {
         evaluate::evaluate_default(node, default, features, path, &mut found);

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath};
+use features::{Features, KubernetesVersion};
 
 use super::path::{EMPTY_PATH, Path};
 
@@ -14,13 +15,15 @@ const MAX_FAILURES: usize = 2000;
 pub(super) struct Failures<'p> {
     /// The path of the field at which schema validation began, such as `status`. It is empty if the whole object is validated.
     prefix: &'p str,
+    /// Whether a value below its minimum size gets an error type of its own, as it does from Kubernetes 1.38 on.
+    pub has_types_for_minimums: bool,
     /// The failures found so far, each with the message by which duplicates are detected.
     found: Vec<(String, FieldError)>,
 }
 
 impl<'p> Failures<'p> {
-    pub(super) fn new(prefix: &'p str) -> Self {
-        Failures { prefix, found: Vec::new() }
+    pub(super) fn new(prefix: &'p str, features: Features) -> Self {
+        Failures { prefix, has_types_for_minimums: features.since(KubernetesVersion::V1_38), found: Vec::new() }
     }
 
     pub(super) fn len(&self) -> usize {

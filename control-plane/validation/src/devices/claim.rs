@@ -8,7 +8,7 @@ use super::requests::{claim_spec, defaults, toleration_defaults};
 use super::status;
 use crate::RestStrategy;
 use crate::checks::Errors;
-use crate::immutable::immutable_field;
+use crate::immutable::immutable_in;
 use crate::template_metadata::template_metadata;
 use crate::values::{each, get_mut};
 
@@ -42,7 +42,7 @@ impl RestStrategy for ResourceClaim {
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        immutable_field("resource.ResourceClaimSpec", object, old, &["spec"], errors);
+        immutable_in(self.features, "resource.ResourceClaimSpec", [object, old], &["spec"], errors);
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
@@ -76,6 +76,6 @@ impl RestStrategy for ResourceClaimTemplate {
             self.validate_create(object, errors);
         }
         const SPEC: &str = "resource.ResourceClaimTemplateSpec";
-        immutable_field(SPEC, object, old, &["spec"], errors);
+        immutable_in(self.features, SPEC, [object, old], &["spec"], errors);
     }
 }

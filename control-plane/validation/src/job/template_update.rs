@@ -1,7 +1,8 @@
 //! Validation of updates to a Job's pod template. Its scheduling fields and resources may change while the Job is suspended and has no
 //! pods.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal};
+use api_machinery::{FieldError, FieldPath, InternalTypes, ObjectExt, ObjectMutExt};
+use features::Features;
 use serde_json::Value;
 
 use crate::checks::Errors;
@@ -13,7 +14,7 @@ const SCHEDULING_FIELDS: [&[&str]; 3] = [&["nodeSelector"], &["tolerations"], &[
 const AFFINITY: [&str; 1] = ["affinity"];
 const NODE_AFFINITY: [&str; 2] = ["affinity", "nodeAffinity"];
 
-pub(super) fn check(job: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn check(job: &Value, old: &Value, features: Features, errors: &mut Errors) {
     let template = |object: &Value| {
         let template = object.field(&["spec", "template"]);
         template.cloned().unwrap_or_default()
@@ -21,7 +22,7 @@ pub(super) fn check(job: &Value, old: &Value, errors: &mut Errors) {
     let (new, mut before) = (template(job), template(old));
     if !has_no_pods(old) {
         if new != before {
-            let shown = as_internal("core.PodTemplateSpec", &new);
+            let shown = InternalTypes::of(features.version()).show("core.PodTemplateSpec", &new);
             errors.push(FieldError::immutable(&FieldPath::root("spec.template"), shown));
         }
         return;
@@ -32,7 +33,7 @@ pub(super) fn check(job: &Value, old: &Value, errors: &mut Errors) {
         allow_resources(expect, new);
     }
     if new != before.field(&["spec"]).unwrap_or(&Value::Null) {
-        let shown = as_internal("core.PodSpec", new);
+        let shown = InternalTypes::of(features.version()).show("core.PodSpec", new);
         let path = FieldPath::root("spec.template.spec");
         errors.push(FieldError::immutable(&path, shown));
     }

@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, internal_diff};
+use api_machinery::{FieldError, FieldPath, InternalTypes, ObjectExt, ObjectMutExt, as_internal};
+use features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::checks::Errors;
@@ -10,9 +11,13 @@ use crate::copy_field;
 use crate::pod_checks::image_text;
 use crate::tolerations::tolerations;
 
+/// The end of the list of mutable fields, which earlier versions leave out of their message.
+const OF_GATED_PODS: &str = ",`spec.schedulingGates` (only deletions of existing scheduling gates),`spec.nodeSelector` (only additions, \
+                             and only while the pod has scheduling gates),`spec.affinity.nodeAffinity` (only while the pod has \
+                             scheduling gates)";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-pub(super) fn check(spec: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn check(spec: &Value, old: &Value, features: Features, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     for list in ["containers", "initContainers"] {
         if !images(spec.list(&[list]), old.list(&[list]), &path.child(list), errors) {
@@ -48,11 +53,12 @@ pub(super) fn check(spec: &Value, old: &Value, errors: &mut Errors) {
         narrowed_affinity(&mut allowed, old, &affinity.child("nodeAffinity"), errors);
     }
     if allowed != *old {
-        let diff = internal_diff("core.PodSpec", old, &allowed);
+        let diff = InternalTypes::of(features.version()).diff("core.PodSpec", old, &allowed);
+        let of_gated_pods = if features.since(KubernetesVersion::V1_38) { OF_GATED_PODS } else { "" };
         let detail = format!(
             "pod updates may not change fields other than `spec.containers[*].image`,\
              `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing \
-             tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)\n{diff}"
+             tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative){of_gated_pods}\n{diff}"
         );
         errors.push(FieldError::forbidden(&path, detail));
     }
@@ -191,7 +197,7 @@ mod tests {
 
     fn errors(new: &Value, old: &Value) -> Vec<String> {
         let mut errors = Errors::new();
-        check(new, old, &mut errors);
+        check(new, old, Features::NEWEST, &mut errors);
         errors.iter().map(|error| format!("{}: {}", error.field, error.detail)).collect()
     }
 

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
 
+use super::security::identity;
 use super::{certificates, downward};
 use crate::checks::Errors;
 use crate::volume_sources::no_climbing;
@@ -13,10 +14,12 @@ use crate::volume_sources::no_climbing;
 const TOKEN_SECONDS_MIN: i64 = 600;
 /// The maximum lifetime of a projected service account token, in seconds.
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
+const OF_FILE: [&str; 2] = ["mode", "user"];
+const OF_VOLUME: [&str; 2] = ["defaultMode", "defaultUser"];
 
 /// Validates the items that map the keys of a ConfigMap or Secret to files.
 pub(super) fn keys(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
-    mode(source, "defaultMode", path, errors);
+    access(source, OF_VOLUME, path, errors);
     let list = path.child("items");
     for (i, item) in source.list(&["items"]).iter().enumerate() {
         key_to_path(item, &list.index(i), errors);
@@ -30,15 +33,17 @@ fn key_to_path(item: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         }
     }
     not_reserved(item.text(&["path"]), &path.child("path"), errors);
-    mode(item, "mode", path, errors);
+    access(item, OF_FILE, path, errors);
 }
 
-fn mode(source: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+/// Validates the mode and the owner of a file, or their defaults, given the names of the two fields.
+fn access(source: &Value, [field, user]: [&str; 2], path: &FieldPath<'_>, errors: &mut Errors) {
     let mode = source.number(&[field]);
     if let Some(mode) = mode.filter(|mode| !(0..=0o777).contains(mode)) {
         let detail = "must be a number between 0 and 0777 (octal), both inclusive";
         errors.push(FieldError::invalid(&path.child(field), mode, detail));
     }
+    identity(source.number(&[user]), &path.child(user), errors);
 }
 
 /// Validates a relative path that must stay below its base directory.
@@ -60,7 +65,7 @@ fn not_reserved(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 
 /// Validates the files of a downward API volume.
 pub(super) fn downward(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
-    mode(source, "defaultMode", path, errors);
+    access(source, OF_VOLUME, path, errors);
     for file in source.list(&["items"]) {
         fact(file, path, errors);
     }
@@ -91,12 +96,12 @@ fn fact(file: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             errors.push(FieldError::required(path, detail));
         }
     }
-    mode(file, "mode", path, errors);
+    access(file, OF_FILE, path, errors);
 }
 
 /// Validates a projected volume, in which no two files of its sources may have the same path.
 pub(super) fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
-    mode(source, "defaultMode", path, errors);
+    access(source, OF_VOLUME, path, errors);
     let mut paths = HashSet::new();
     let list = path.child("sources");
     for (i, source) in source.list(&["sources"]).iter().enumerate() {
@@ -155,10 +160,12 @@ fn certificate_sources<'s>(
         if !has_file(bundle, "path", &path, errors) {
             errors.push(FieldError::required(&path.child("path"), ""));
         }
+        identity(bundle.number(&["user"]), &path.child("user"), errors);
     }
     if let Some(certificate) = source.field(&["podCertificate"]) {
         let path = path.child("podCertificate");
         certificates::pod_certificate(certificate, &path, errors);
+        identity(certificate.number(&["user"]), &path.child("user"), errors);
         let fields = ["credentialBundlePath", "keyPath", "certificateChainPath"];
         if fields.map(|field| has_file(certificate, field, &path, errors)) == [false; 3] {
             let why = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
@@ -194,4 +201,5 @@ fn token(token: &Value, path: &FieldPath<'_>, volume: &FieldPath<'_>, errors: &m
         "" => errors.push(FieldError::required(&volume.child("path"), "")),
         name => not_reserved(name, &volume.child("path"), errors),
     }
+    identity(token.number(&["user"]), &path.child("user"), errors);
 }

@@ -1,7 +1,8 @@
 //! Validation of pod-level resources, which the pod's containers share.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt};
+use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity};
 use component_helpers::resource::{Field, Options, aggregate_containers, is_pod_level, quantities};
+use features::Gate;
 use serde_json::Value;
 
 use super::amounts;
@@ -11,7 +12,8 @@ use crate::resources::{is_huge_pages, resource_name};
 
 const SUPPORTED: [&str; 3] = ["cpu", "hugepages-", "memory"];
 
-pub(super) fn check(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn check(pod_context: &PodContext<'_>, spec_path: &FieldPath<'_>, errors: &mut Errors) {
+    let path = &spec_path.child("resources");
     let Some(resources) = pod_context.spec.field(&["resources"]) else {
         return;
     };
@@ -25,6 +27,33 @@ pub(super) fn check(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: 
     }
     amounts::check(pod_context, resources, name, path, errors);
     containers_fit(pod_context, resources, path, errors);
+    let was_valid = pod_context.old.is_none_or(|old| excessive_init_limits(old).is_empty());
+    if was_valid && pod_context.features.enabled(Gate::PodLevelResourcesFixInitContainerLimits) {
+        for (i, name, limit, whole) in excessive_init_limits(pod_context.spec) {
+            let list = spec_path.child("initContainers");
+            let container = list.index(i);
+            let detail = format!("must be less than or equal to pod limits of {whole}");
+            errors.push(FieldError::invalid(
+                &container.child("resources.limits").key(&name),
+                limit.to_string(),
+                detail,
+            ));
+        }
+    }
+}
+
+/// Returns the limits of init containers that exceed the pod's: the container's index, the resource, its limit, and the pod's.
+fn excessive_init_limits(spec: &Value) -> Vec<(usize, String, Quantity, Quantity)> {
+    let limits_of = |holder: &Value| quantities(holder.field(&["resources", "limits"]));
+    let (of_pod, mut found) = (limits_of(spec), Vec::new());
+    for (i, container) in spec.list(&["initContainers"]).iter().enumerate() {
+        for (name, limit) in limits_of(container) {
+            if let Some(&whole) = of_pod.get(&name).filter(|whole| limit > **whole) {
+                found.push((i, name, limit, whole));
+            }
+        }
+    }
+    found
 }
 
 fn name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
@@ -81,7 +110,7 @@ mod tests {
             "containers": [{"name": "c", "resources": {"limits": {"cpu": "3"}, "requests": {"cpu": "2"}}}]}});
         let mut errors = Errors::new();
         let pod_context = PodContext::of(&pod, true, None, Features::NEWEST);
-        check(&pod_context, &FieldPath::root("spec.resources"), &mut errors);
+        check(&pod_context, &FieldPath::root("spec"), &mut errors);
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,

@@ -4,6 +4,7 @@ use api_machinery::{FieldError, FieldPath, ObjectExt, http_header_name_errors};
 use serde_json::Value;
 
 use super::context::PodContext;
+use super::stop_signal;
 use crate::checks::{Errors, invalid_each, not_negative, port, supported};
 
 /// Validates the probes and lifecycle hooks of one container.
@@ -14,6 +15,9 @@ pub(super) fn check(pod_context: &PodContext<'_>, container: &Value, path: &Fiel
             let seconds = pod_context.grace_seconds();
             handler(hook, seconds, &lifecycle.child(name), errors);
         }
+    }
+    if let Some(signal) = container.field(&["lifecycle", "stopSignal"]).and_then(Value::as_str) {
+        stop_signal::check(signal, pod_context.spec, &lifecycle.child("stopSignal"), errors);
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(probe) = container.field(&[name]) {
@@ -86,8 +90,15 @@ fn action(action: &Value, kind: &str, grace_seconds: i64, path: &FieldPath<'_>, 
                 let name = header.text(&["name"]);
                 invalid_each(&headers, name, http_header_name_errors(name), errors);
             }
+            http_protocol(action, path, errors);
         }
-        "tcpSocket" | "grpc" => port(action, "port", path, errors),
+        "tcpSocket" => port(action, "port", path, errors),
+        "grpc" => {
+            port(action, "port", path, errors);
+            if let Some(mode) = action.field(&["mode"]).and_then(Value::as_str) {
+                supported(mode, &["Plaintext", "TLS"], &path.child("mode"), errors);
+            }
+        }
         "sleep" => {
             let seconds = action.number(&["seconds"]).unwrap_or_default();
             if !(0..=grace_seconds).contains(&seconds) {
@@ -97,5 +108,19 @@ fn action(action: &Value, kind: &str, grace_seconds: i64, path: &FieldPath<'_>, 
             }
         }
         _ => {}
+    }
+}
+
+fn http_protocol(action: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let host = action.text(&["host"]);
+    match action.field(&["protocol"]).and_then(Value::as_str) {
+        Some("HTTP2") if action.text(&["scheme"]) != "HTTP" => {
+            errors.push(FieldError::invalid(&path.child("protocol"), "HTTP2", "is only supported with HTTP (H2C)"));
+        }
+        Some("HTTP2") if !host.is_empty() => {
+            errors.push(FieldError::invalid(&path.child("host"), host, "must be empty when `protocol` is \"HTTP2\""));
+        }
+        Some(protocol) => supported(protocol, &["HTTP1", "HTTP2"], &path.child("protocol"), errors),
+        None => {}
     }
 }

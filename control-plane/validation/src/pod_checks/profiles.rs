@@ -3,7 +3,8 @@
 use std::cell::LazyCell;
 use std::collections::HashSet;
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal, go_quote};
+use api_machinery::{FieldError, FieldPath, InternalTypes, ObjectExt, go_quote};
+use features::Features;
 use serde_json::{Value, json};
 
 use super::context::each_container;
@@ -19,7 +20,7 @@ const PATH_BYTES: usize = 4095;
 const TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
 /// Validates the `seccompProfile` of a security context.
-pub(super) fn seccomp(context: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+pub(super) fn seccomp(context: &Value, features: Features, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(profile) = context.field(&["seccompProfile"]) else {
         return;
     };
@@ -36,11 +37,14 @@ pub(super) fn seccomp(context: &Value, path: &FieldPath<'_>, errors: &mut Errors
             relative(local.as_str().unwrap_or_default(), &local_path, errors);
         }
         (_, Some(_)) => {
-            let shown = as_internal("*core.SeccompProfile", profile);
+            let shown = InternalTypes::of(features.version()).show("*core.SeccompProfile", profile);
             let detail = "can only be set when seccomp type is Localhost";
             errors.push(FieldError::invalid(&local_path, shown, detail));
         }
         (_, None) => {}
+    }
+    if profile.field(&["oci"]).is_some() {
+        errors.push(FieldError::forbidden(&path.child("oci"), ""));
     }
 }
 
@@ -232,7 +236,9 @@ mod tests {
             (json!({"type": "Localhost", "localhostProfile": "/a"}), "localhostProfile: must be a relative path", ""),
         ] {
             let context = json!({"seccompProfile": profile, "appArmorProfile": profile});
-            let found = details(|path, errors| seccomp(&context, path, errors));
+            let found = details(|path, errors| {
+                seccomp(&context, Features::of(features::KubernetesVersion::OLDEST), path, errors)
+            });
             assert_eq!(found.trim_start_matches("x.seccompProfile."), seccomp_says, "{profile}");
             let found = details(|path, errors| app_armor(&context, path, errors));
             assert_eq!(found.trim_start_matches("x.appArmorProfile."), app_armor_says, "{profile}");

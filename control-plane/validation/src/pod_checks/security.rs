@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
+use api_machinery::{FieldError, FieldPath, InternalTypes, ObjectExt};
 use features::{Gate, KubernetesVersion};
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ pub(super) fn of_pod(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors:
     }
     kernel_parameters(spec, context, &path.child("sysctls"), errors);
     one_of_if_set(context, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], path, errors);
-    profiles::seccomp(context, path, errors);
+    profiles::seccomp(context, pod_context.features, path, errors);
     windows::options(context, path, errors);
     profiles::app_armor(context, path, errors);
     one_of_if_set(context, "supplementalGroupsPolicy", &["Merge", "Strict"], path, errors);
@@ -146,11 +146,12 @@ pub(super) fn of_container(pod_context: &PodContext<'_>, context: &Value, path: 
         let detail = "`hostUsers` must be false to use `Unmasked`";
         errors.push(FieldError::invalid(&path.child("procMount"), "Unmasked", detail));
     }
-    profiles::seccomp(context, path, errors);
+    profiles::seccomp(context, pod_context.features, path, errors);
     if context.field(&["allowPrivilegeEscalation"]) == Some(&Value::Bool(false)) {
         let mut reject = |detail: &str| {
             // The context is as long as the list that is walked below: it is not shown for what nobody reads.
-            let shown = if errors.is_full() { Value::Null } else { as_internal("*core.SecurityContext", context) };
+            let types = InternalTypes::of(pod_context.features.version());
+            let shown = if errors.is_full() { Value::Null } else { types.show("*core.SecurityContext", context) };
             errors.push(FieldError::invalid(path, shown, detail));
         };
         if context.flag(&["privileged"]) {

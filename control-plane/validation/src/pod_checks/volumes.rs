@@ -141,6 +141,10 @@ fn one(
                 let detail = "SizeLimit field must be a valid resource quantity";
                 errors.push(FieldError::forbidden(&path.child("sizeLimit"), detail));
             }
+            if let Some(mode) = source.number(&["mode"]).filter(|mode| !(0..=0o1777).contains(mode)) {
+                let detail = "must be a number between 0 and 01777 (octal), both inclusive";
+                errors.push(FieldError::invalid(&path.child("mode"), mode, detail));
+            }
         }
         "gitRepo" => {
             required("repository");

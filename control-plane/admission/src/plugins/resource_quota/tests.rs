@@ -233,3 +233,15 @@ fn quotas_apply_to_every_namespaced_kind_that_is_stored() {
     exempt.sort();
     assert_eq!(exempt, ["bindings", "events", "events", "localsubjectaccessreviews"]);
 }
+
+#[test]
+fn resource_of_the_whole_pod_excuses_only_itself_since_1_38() {
+    use features::{Features, KubernetesVersion};
+
+    let mut pod = pod("p", None);
+    pod["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
+    let tracked = ["requests.cpu".to_owned(), "requests.memory".to_owned()];
+    let missing = |version| usage::missing_requests(&pod, &Vec::from_iter(&tracked), Features::of(version));
+    assert_eq!(missing(KubernetesVersion::V1_37), None);
+    assert_eq!(missing(KubernetesVersion::V1_38).as_deref(), Some("must specify requests.memory for: c"));
+}

@@ -8,6 +8,7 @@ use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, QuantityFormat};
 use component_helpers::resource::{Options, ResourceList, pod_limits, pod_requests, quantities};
 use component_helpers::{is_extended_resource_name, is_pod_terminal};
+use features::{Features, KubernetesVersion};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
@@ -190,16 +191,22 @@ fn of_claim(claim: &Value) -> ResourceList {
 }
 
 /// Returns an error message if the pod's containers do not set the requests or limits that a quota on `tracked` requires.
-pub(super) fn missing_requests(pod: &Value, tracked: &[&String]) -> Option<String> {
-    if pod["spec"]["resources"].as_object().is_some_and(|r| !r.is_empty()) {
+pub(super) fn missing_requests(pod: &Value, tracked: &[&String], features: Features) -> Option<String> {
+    let amounts = |holder: &Value| {
+        let of = |field| quantities(holder.field(&["resources", field]));
+        compute(&of("requests"), &of("limits"))
+    };
+    // Before 1.38, any resource of the whole pod excuses all others.
+    if !features.since(KubernetesVersion::V1_38) && pod["spec"]["resources"].as_object().is_some_and(|r| !r.is_empty())
+    {
         return None;
     }
-    let required = tracked.iter().filter(|name| MUST_BE_SET.contains(&name.as_str()));
+    let of_pod = amounts(&pod["spec"]);
+    let required = tracked.iter().filter(|name| MUST_BE_SET.contains(&name.as_str()) && !of_pod.contains_key(**name));
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for name in required {
         for container in ["containers", "initContainers"].iter().flat_map(|f| pod.list(&["spec", f])) {
-            let of = |field| quantities(container.field(&["resources", field]));
-            if !compute(&of("requests"), &of("limits")).contains_key(*name) {
+            if !amounts(container).contains_key(*name) {
                 missing.entry(name.as_str()).or_default().insert(container.text(&["name"]));
             }
         }

@@ -17,12 +17,14 @@ use super::failing::{IsStored, WebhookHealth};
 use super::review::ReviewVersion;
 use crate::interfaces::Attributes;
 use crate::plugins::expression::Conditions;
-use crate::plugins::manifests::{Compiled, Manifests, StaticHooks};
+use crate::plugins::manifests::{Compiled, Manifests, StaticHooks, StaticOrder};
 use crate::plugins::matching::MatchResources;
 use crate::webhook::{WebhookServer, WebhookServers};
 
 /// The default of a webhook's `timeoutSeconds`.
 const DEFAULT_TIMEOUT_SECONDS: i64 = 10;
+/// The beginning of the id of a webhook from a manifest file. No configuration's name has a slash at its start.
+const FROM_FILE: &str = "/manifest/";
 
 /// One webhook of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 pub(super) struct Webhook {
@@ -56,6 +58,7 @@ pub(super) struct Configurations {
     kind: AdminKind,
     prepared: Memoized<Webhooks, 1>,
     from_files: StaticHooks<Webhook>,
+    order: StaticOrder,
 }
 
 impl Configurations {
@@ -67,6 +70,7 @@ impl Configurations {
     ) -> Self {
         Self {
             prepared: Memoized::new(&*reader, kind.group(), [kind.plural()]),
+            order: manifests.as_ref().map(|manifests| manifests.order).unwrap_or_default(),
             from_files: StaticHooks::new(manifests),
             reader,
             servers,
@@ -81,8 +85,16 @@ impl Configurations {
             configurations.sort_by(|a, b| a.name().cmp(b.name()));
             self.prepare(&configurations, "", write.features)
         });
-        let compile = |objects: &[Arc<Value>]| self.prepare(objects, "manifest/", write.features);
-        self.from_files.for_write(write, stored, compile)
+        let compile = |objects: &[Arc<Value>]| self.prepare(objects, FROM_FILE, write.features);
+        let webhooks = self.from_files.for_write(write, stored, compile);
+        let compare: fn(&Arc<Webhook>, &Arc<Webhook>) -> _ = match self.order {
+            StaticOrder::StaticFirst => return webhooks,
+            StaticOrder::StaticLast => |a, b| a.id.starts_with(FROM_FILE).cmp(&b.id.starts_with(FROM_FILE)),
+            StaticOrder::ByName => |a, b| a.configuration.cmp(&b.configuration),
+        };
+        let mut webhooks = webhooks.to_vec();
+        webhooks.sort_by(compare);
+        webhooks.into()
     }
 
     fn prepare(&self, configurations: &[Arc<Value>], id_prefix: &str, features: Features) -> Webhooks {
@@ -136,5 +148,53 @@ impl Configurations {
             let stored = reader.get(kind.group(), kind.plural(), "", &configuration);
             stored.is_some_and(|stored| stored.list(&["webhooks"]).contains(&webhook))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::fake::Objects;
+    use serde_json::json;
+
+    use super::*;
+    use crate::plugins::manifests::{MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS};
+    use crate::testing::admission_context;
+
+    fn configuration(name: &str) -> Value {
+        let client = json!({"url": "https://webhook.example"});
+        let webhook = json!({"name": "a.example.com", "clientConfig": client, "sideEffects": "None", "admissionReviewVersions": ["v1"]});
+        json!({
+            "apiVersion": "admissionregistration.k8s.io/v1",
+            "kind": "MutatingWebhookConfiguration",
+            "metadata": {"name": name},
+            "webhooks": [webhook],
+        })
+    }
+
+    #[test]
+    fn static_order_places_the_mutating_webhooks_of_manifest_files() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("m.json"), configuration("m.static.k8s.io").to_string()).unwrap();
+        let (objects, kind) = (Arc::new(Objects::default()), AdminKind::MUTATING_WEBHOOKS);
+        for name in ["a", "z"] {
+            objects.put(kind.group(), kind.plural(), configuration(name));
+        }
+        let open = |plugin, order: &str| {
+            let document = json!({
+                "apiVersion": "apiserver.config.k8s.io/v1",
+                "kind": "WebhookAdmissionConfiguration",
+                "staticManifestsDir": folder.path(),
+                "staticOrder": order,
+            });
+            Manifests::open(plugin, document, Features::NEWEST)
+        };
+        for (order, expected) in [("StaticFirst", "maz"), ("ByName", "amz"), ("StaticLast", "azm")] {
+            let (servers, manifests) = (admission_context(&objects).webhook_servers, open(&MUTATING_WEBHOOKS, order));
+            let all = Configurations::new(objects.clone(), servers, kind, manifests.unwrap());
+            let webhooks = all.for_write(&Attributes::default());
+            assert_eq!(String::from_iter(webhooks.iter().map(|webhook| &webhook.configuration[..1])), expected);
+        }
+        let error = open(&VALIDATING_WEBHOOKS, "StaticLast").err().unwrap().to_string();
+        assert!(error.contains("only mutating webhooks"), "{error}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use api_machinery::{ListMeta, Status};
+use api_machinery::{ListMeta, ShardInfo, Status};
 use flow_control::{Budget, Reservation};
 
 use super::list_token::ContinueToken;
@@ -73,7 +73,8 @@ pub(super) async fn read(
 }
 
 fn meta(selected: &Selected, scope: &Scope) -> ListMeta {
-    let mut meta = ListMeta { resource_version: selected.revision.to_string(), ..ListMeta::default() };
+    let shard_info = scope.shard().map(|shard| ShardInfo { selector: shard.to_string() });
+    let mut meta = ListMeta { resource_version: selected.revision.to_string(), shard_info, ..ListMeta::default() };
     if let (true, Some(last)) = (selected.more, selected.objects.last()) {
         // All pages show one revision; one that goes on after its own was forgotten has begun a new one.
         let last = scope.keys().relative(&last.key);

@@ -57,8 +57,8 @@ proptest! {
             new[name] = other[name].clone();
         }
         let (mut quick, mut whole) = (FieldErrors::new(), FieldErrors::new());
-        check(schema.node(), &new, Some(&old), "", &mut quick);
-        check_whole(schema.node(), &new, Some(&old), "", &mut whole);
+        check(schema.node(), &new, Some(&old), "", Features::NEWEST, &mut quick);
+        check_whole(schema.node(), &new, Some(&old), "", Features::NEWEST, &mut whole);
         let texts = |errors: &FieldErrors| Vec::from_iter(errors.iter().map(ToString::to_string));
         prop_assert_eq!(texts(&quick), texts(&whole));
     }
@@ -85,7 +85,7 @@ fn ratcheting_does_not_skip_unchanged_fields_under_any_of_one_of_all_of_or_not()
         for old in &objects {
             for (new, is_valid) in objects.iter().zip(valid) {
                 let mut errors = FieldErrors::new();
-                check(schema.node(), new, Some(old), "", &mut errors);
+                check(schema.node(), new, Some(old), "", Features::NEWEST, &mut errors);
                 let expect = is_valid || new == old;
                 assert_eq!(errors.is_empty(), expect, "{keyword}: {old} to {new}");
             }
