@@ -94,8 +94,7 @@ pub async fn there_and_back(nemesis: &Nemesis, cluster: &mut Cluster, length: Du
 /// Raises the cluster's Kubernetes version and lowers it again. In between, it checks that the downgrade is rejected while an object exists
 /// that only the higher version has.
 async fn raise_and_lower(nemesis: &Nemesis, cluster: &Cluster) -> Result<()> {
-    const BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
-    const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
+    const TEMPLATES: &str = "/api/v1/namespaces/default/podtemplates";
     let go_to = async |version: KubernetesVersion| {
         let (begin, version) = (nemesis.start.elapsed(), version.to_string());
         let line = ["cluster", "kubernetes-version", &version];
@@ -106,22 +105,23 @@ async fn raise_and_lower(nemesis: &Nemesis, cluster: &Cluster) -> Result<()> {
     };
     // The last node may not have reported its new program yet.
     until(LIMIT, async || {
-        let version = KubernetesVersion::V1_37.to_string();
+        let version = KubernetesVersion::V1_38.to_string();
         let line = ["cluster", "kubernetes-version", &version, "--dry-run"];
         cluster.xebec(0, &line).await
     })
     .await?;
-    go_to(KubernetesVersion::V1_37).await?;
+    go_to(KubernetesVersion::V1_38).await?;
     let mut api = cluster.api(0)?;
-    let map: Value = serde_json::from_slice(&api.get(ROOT_CA, LIMIT).await?)?;
-    let bundle = json!({"metadata": {"name": "obstacle"}, "spec": {"trustBundle": map["data"]["ca.crt"]}});
-    api.ok(Method::POST, BUNDLES, &bundle.to_string(), LIMIT).await?;
-    let rejection = go_to(KubernetesVersion::V1_36).await.err();
-    let rejection = rejection.context("a ClusterTrustBundle did not stop the lowering")?;
+    let spec =
+        json!({"containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v", "emptyDir": {"mode": 0o700}}]});
+    let template = json!({"metadata": {"name": "obstacle"}, "template": {"spec": spec}});
+    api.ok(Method::POST, TEMPLATES, &template.to_string(), LIMIT).await?;
+    let rejection = go_to(KubernetesVersion::V1_37).await.err();
+    let rejection = rejection.context("the mode of an emptyDir did not stop the lowering")?;
     let said = format!("{rejection:#}");
-    ensure!(said.contains("ClusterTrustBundle obstacle"), "{said}");
-    api.ok(Method::DELETE, &format!("{BUNDLES}/obstacle"), "", LIMIT).await?;
-    go_to(KubernetesVersion::V1_36).await
+    ensure!(said.contains("PodTemplate default/obstacle"), "{said}");
+    api.ok(Method::DELETE, &format!("{TEMPLATES}/obstacle"), "", LIMIT).await?;
+    go_to(KubernetesVersion::V1_37).await
 }
 
 async fn change_all(nemesis: &Nemesis, cluster: &mut Cluster, newer: bool, random: &mut Random) -> Result<()> {

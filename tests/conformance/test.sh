@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 . tests/testbed/testbed.sh
 
 require_root
-[[ -f ${E2E_TEST-} && -x $E2E_TEST ]] || fail "E2E_TEST must name the program e2e.test of Kubernetes 1.37"
+[[ -f ${E2E_TEST-} && -x $E2E_TEST ]] || fail "E2E_TEST must name the program e2e.test of Kubernetes 1.38"
 ginkgo=$(dirname "$E2E_TEST")/ginkgo
 [ -x "$ginkgo" ] || fail "$ginkgo is missing: put the ginkgo of the same Kubernetes release beside e2e.test"
 archives=("${E2E_IMAGES-}"/*.tar)

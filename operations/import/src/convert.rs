@@ -135,6 +135,10 @@ impl Converter {
             return Err(ConvertError::Damaged("it has no name".into()));
         }
         if let Some(kind) = kind {
+            if let Some(field) = api_machinery::versions::unenforced(&kind, &object).first() {
+                count(&mut self.survey.unsupported, &format!("{resource} with the alpha field {field}"));
+                return Ok(None);
+            }
             self.survey.note_kind(&kind);
         }
         Ok(self.admit(&resource, &key, object).map(|value| (key, value)))

@@ -150,3 +150,17 @@ fn import_names_every_object_that_depends_on_k3s_and_edits_none() {
     assert_eq!(report.matches("Plan n/").count(), 26, "{report}");
     assert!(report.contains("Delete the Plans"), "{report}");
 }
+
+#[test]
+fn import_refuses_a_pod_that_would_lose_its_isolation() {
+    for (spec, is_moved) in [
+        (json!({"podNetwork": "Isolated"}), false),
+        (json!({"securityContext": {"seccompProfile": {"type": "OCI", "oci": {"ref": "a"}}}}), false),
+        (json!({"volumes": [{"name": "v", "emptyDir": {"mode": 448}}]}), true),
+    ] {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "a"}, "spec": spec});
+        let mut converter = converter();
+        assert_eq!(convert(&mut converter, "pods/a/p", pod.to_string()).is_some(), is_moved, "{spec}");
+        assert_eq!(converter.finish().1.has_unsupported(), !is_moved);
+    }
+}

@@ -26,9 +26,10 @@ pub fn first_with(kubernetes: KubernetesVersion) -> Version {
     Version::new(major, minor, 0)
 }
 
-/// Fails if the Xebec version `to` lacks the Kubernetes version that the master in `data_dir` has last seen.
+/// Fails if the Xebec version `to` lacks the Kubernetes version that the master or agent in `data_dir` has last seen.
 pub fn check_saved_kubernetes(data_dir: &std::path::Path, to: &Version) -> anyhow::Result<()> {
-    let Some(kubernetes) = crate::settings::saved(data_dir).map(|settings| settings.kubernetes_version) else {
+    let saved = crate::settings::saved(data_dir).or_else(|| node::saved_settings(&data_dir.join("agent")));
+    let Some(kubernetes) = saved.map(|settings| settings.kubernetes_version) else {
         return Ok(());
     };
     anyhow::ensure!(

@@ -86,8 +86,8 @@ impl Api {
         if from == to {
             return Ok(held);
         }
-        let mut wanted = held.clone();
-        let stepped = wanted.change_version(to, user, Timestamp::now());
+        let (mut wanted, members) = (held.clone(), super::members(&self.store));
+        let stepped = wanted.change_version(to, &members, user, Timestamp::now());
         stepped.map_err(|error| Status::bad_request(error.to_string()))?;
         let found = self.obstacles(&wanted, from).await;
         let found = found.map_err(|error| Status::service_unavailable(error.to_string()))?;
@@ -103,7 +103,7 @@ impl Api {
         self.update(|record| {
             // The checks hold only for this step. If the version has changed meanwhile, the response shows that.
             if record.settings.kubernetes_version == from {
-                let _ = record.change_version(to, user, Timestamp::now());
+                let _ = record.change_version(to, &members, user, Timestamp::now());
             }
         })
         .await
@@ -126,7 +126,7 @@ impl Api {
             kubernetes: rollout.features_of(&name),
             up: self.living.borrow().contains_key(&name),
             restarting: rollout.restarting.as_ref() == Some(&name),
-            done: record.is_current(&name) && (rollout.lowering.as_ref()).is_none_or(|one| one.checked.contains(&name)),
+            done: record.is_done(&name),
             name,
         };
         Listing {

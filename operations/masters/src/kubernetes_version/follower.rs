@@ -122,10 +122,10 @@ impl Follower {
     }
 
     async fn check_lowering(&self, seen: &Record, checked: &[String]) -> Result<(), SettingsError> {
-        let Some(lowering) = &seen.rollout.lowering else {
+        let Some(from) = seen.lowered_from() else {
             return Ok(());
         };
-        let found = obstacles::objects(&self.store, &seen.settings, lowering.from).await?;
+        let found = obstacles::objects(&self.store, &seen.settings, from).await?;
         let view = self.view();
         self.update(|record| {
             // Otherwise the search is out of date, and is repeated.

@@ -37,7 +37,8 @@ pub struct Rollout {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Lowering {
-    pub from: KubernetesVersion,
+    /// Only for Xebec 0.7, which cannot read a record that names a later version than 1.37. [`Record::lowered_from`] has the true one.
+    from: KubernetesVersion,
     /// The names of the masters that already ran the lower Kubernetes version when the last search for objects that block the downgrade
     /// began.
     pub checked: Vec<String>,
@@ -51,8 +52,18 @@ pub(super) struct View {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the version changes by one minor at a time: go from {0} to its neighbour first")]
-pub(super) struct SkippedVersion(pub KubernetesVersion);
+pub(super) enum StepError {
+    #[error("the version changes by one minor at a time: go from {0} to its neighbour first")]
+    Skipped(KubernetesVersion),
+    #[error(
+        "master {master} has not finished the change to {version}: wait for it, start it, or run `xebec member remove {master}`"
+    )]
+    Unfinished { master: String, version: KubernetesVersion },
+    #[error(
+        "Kubernetes {version} cannot switch {gate} off: first run `xebec cluster settings --set feature-gates={others}`"
+    )]
+    LockedGate { version: KubernetesVersion, gate: &'static str, others: String },
+}
 
 impl Rollout {
     pub(crate) fn is_empty(&self) -> bool {
@@ -128,21 +139,58 @@ impl Record {
         all.find(|other| *other != master).cloned()
     }
 
-    /// Begins to change the cluster's Kubernetes version to `to`, at the request of `user`. Fails if that would skip a minor version.
+    /// Returns whether `master` has completed the last change. After a downgrade, what it wrote before must also have been checked.
+    pub(super) fn is_done(&self, master: &str) -> bool {
+        let is_checked = |lowering: &Lowering| lowering.checked.iter().any(|one| one == master);
+        self.is_current(master) && self.rollout.lowering.as_ref().is_none_or(is_checked)
+    }
+
+    /// Returns the Kubernetes version that a downgrade in progress has left.
+    pub(super) fn lowered_from(&self) -> Option<KubernetesVersion> {
+        self.rollout.lowering.as_ref()?;
+        KubernetesVersion::from_minor(self.settings.kubernetes_version.minor() + 1)
+    }
+
+    /// Checks that the masters in `members` would be at most one version apart during a change to `to`, and that no feature would come
+    /// on that the operator has switched off.
+    fn check_step(&self, to: KubernetesVersion, members: &[String]) -> Result<(), StepError> {
+        let version = self.settings.kubernetes_version;
+        let is_far = |other: KubernetesVersion| other.minor().abs_diff(to.minor()) > 1;
+        if is_far(version) {
+            return Err(StepError::Skipped(version));
+        }
+        let is_behind = |master: &&String| {
+            let runs = self.rollout.features_of(master);
+            let runs = runs.split(' ').next().and_then(|runs| runs.parse().ok());
+            runs.is_some_and(is_far) || self.lowered_from().is_some_and(is_far) && !self.is_done(master)
+        };
+        if let Some(master) = members.iter().find(is_behind) {
+            return Err(StepError::Unfinished { master: master.clone(), version });
+        }
+        let mut switched = self.settings.features().switched();
+        let Some((gate, _)) = switched.find(|(gate, on)| !on && gate.default_in(to) && !gate.is_switchable(to)) else {
+            return Ok(());
+        };
+        let (all, own) = (self.settings.feature_gates.to_string(), format!("{}=false", gate.name()));
+        let others = Vec::from_iter(all.split(',').filter(|item| *item != own)).join(",");
+        Err(StepError::LockedGate { version: to, gate: gate.name(), others })
+    }
+
+    /// Begins to change the Kubernetes version of the cluster with the masters `members` to `to`, at the request of `user`.
     pub(super) fn change_version(
         &mut self,
         to: KubernetesVersion,
+        members: &[String],
         user: &str,
         now: Timestamp,
-    ) -> Result<(), SkippedVersion> {
+    ) -> Result<(), StepError> {
         let from = self.settings.kubernetes_version;
         if from == to {
             return Ok(());
         }
-        if from.minor().abs_diff(to.minor()) > 1 {
-            return Err(SkippedVersion(from));
-        }
-        self.rollout.lowering = (to < from).then(|| Lowering { from, checked: Vec::new() });
+        self.check_step(to, members)?;
+        let lowering = Lowering { from: from.min(KubernetesVersion::V1_37), checked: Vec::new() };
+        self.rollout.lowering = (to < from).then_some(lowering);
         self.rollout.undone_by.clear();
         self.set_version(to, &format!("command of {user}"), now);
         Ok(())
@@ -163,12 +211,12 @@ impl Record {
     /// Applies the result of a search for objects that block a downgrade of the Kubernetes version. `checked` lists the masters that
     /// already ran the lower version when the search began. If the search found any `obstacles`, the downgrade is rolled back.
     pub(super) fn conclude_check(&mut self, checked: &[String], obstacles: &[String], view: &View, now: Timestamp) {
-        let Some(mut lowering) = self.rollout.lowering.take() else {
+        let (Some(from), Some(mut lowering)) = (self.lowered_from(), self.rollout.lowering.take()) else {
             return;
         };
         if !obstacles.is_empty() {
             self.rollout.undone_by = obstacles.to_vec();
-            self.set_version(lowering.from, "undoing of a lowering", now);
+            self.set_version(from, "undoing of a lowering", now);
         } else if !view.members.iter().all(|one| checked.contains(one)) {
             lowering.checked = checked.to_vec();
             self.rollout.lowering = Some(lowering);

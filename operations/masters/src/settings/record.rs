@@ -10,7 +10,7 @@ use cluster_settings::{
     CLUSTER_CIDR, ClusterSettings, EMBEDDED_REGISTRY, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NETWORK_BACKEND,
     NetworkBackend, POD_RANGE_SETTINGS, VXLAN_FILTER, Values, joined,
 };
-use features::{KubernetesVersion, Rejection, Switch};
+use features::{Gate, KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +106,17 @@ pub struct Setting {
     pub ignored_flags: Values,
 }
 
+/// Returns the gates of Kubernetes 1.38 in the list `given`, if it is the list `before` plus those. Xebec 0.7 recorded no such gate, so an
+/// unchanged flag looks like this after an upgrade, and must not replace a list that a command has set since.
+fn only_gates_of_1_38(given: &str, before: &str) -> Option<String> {
+    let is_of_1_38 = |item: &&str| {
+        let gate = item.split('=').next().and_then(Gate::from_name);
+        gate.is_some_and(|gate| !gate.is_switchable(KubernetesVersion::V1_37))
+    };
+    let (added, others): (Vec<_>, Vec<_>) = given.split(',').partition(is_of_1_38);
+    (others.join(",") == before).then(|| added.join(","))
+}
+
 impl Record {
     pub fn new(settings: ClusterSettings) -> Self {
         Self {
@@ -147,6 +158,12 @@ impl Record {
         // The cluster CIDR only grows, so its flag cannot undo another master's change.
         set.retain(|flag, _| !own.contains_key(flag) || flag == CLUSTER_CIDR || is_edited(flag));
         removed.retain(|flag, value| !own.contains_key(flag) && is_edited(flag) && self.is_in_effect(flag, value));
+
+        if let (Some(given), LastStart::Ran { flags, .. }) = (set.get_mut(FEATURE_GATES), start.last)
+            && let Some(added) = only_gates_of_1_38(given, flags.get(FEATURE_GATES).map_or("", String::as_str))
+        {
+            *given = format!("{},{added}", self.settings.feature_gates);
+        }
 
         let before = self.values();
         self.settings = self.settings.with_flags(&set, &removed)?;

@@ -36,7 +36,7 @@ fn kubectl_verbs_work_with_every_installed_kubectl() -> Result<()> {
 }
 
 fn verbs(kubectl: &Kubectl) -> Result<()> {
-    contains(&kubectl.run("version")?, "Server Version: v1.37")?;
+    contains(&kubectl.run("version")?, "Server Version: v1.38")?;
     contains(&kubectl.run("api-resources")?, "deployments                         deploy")?;
     contains(&kubectl.run("api-versions")?, "autoscaling/v2")?;
     contains(&kubectl.run("explain deployment.spec.replicas")?, "replicas <integer>")?;

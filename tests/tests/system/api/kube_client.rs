@@ -41,7 +41,7 @@ async fn kube_rs_client_can_create_update_and_patch_typed_objects() -> Result<()
     let cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let version = client.apiserver_version().await?;
-    ensure!(version.git_version.starts_with("v1.37"), "{version:?}");
+    ensure!(version.git_version.starts_with("v1.38"), "{version:?}");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let made = api.create(&PostParams::default(), &config_map("a", "1")).await?;
     ensure!(made.metadata.uid.is_some() && made.metadata.creation_timestamp.is_some());

@@ -25,7 +25,7 @@ fn masters_and_nodes_are_upgraded_and_rolled_back_under_load() -> Result<()> {
         ],
     )?;
     ensure!(printed.matches("way back of").count() == 5 && printed.matches("kill leader").count() == 2);
+    contains(&printed, "Kubernetes 1.38")?;
     contains(&printed, "Kubernetes 1.37")?;
-    contains(&printed, "Kubernetes 1.36")?;
     contains(&printed, "containers     holds")
 }

@@ -35,7 +35,7 @@ fn has_version(masters: &[&Kubectl], minor: &str) -> Result<()> {
             let version: Value = serde_json::from_str(&kubectl.run("get --raw /version")?)?;
             ensure!(version["emulationMinor"] == minor, "{version}");
             let kinds = kubectl.run("get --raw /apis/certificates.k8s.io/v1")?;
-            ensure!(kinds.contains("ClusterTrustBundle") == (minor == "37"));
+            ensure!(kinds.contains("ClusterTrustBundle") == (minor != "36"));
         }
         contains(&masters[0].run(KUBELET)?, &format!("v1.{minor}."))
     })
@@ -66,6 +66,10 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
     has_version(&all, "36")?;
 
     contains(&command(&["1.37"])?, "Kubernetes: 1.37")?;
+    has_version(&all, "37")?;
+    command(&["1.38"])?;
+    has_version(&all, "38")?;
+    command(&["1.37"])?;
     has_version(&all, "37")?;
 
     let ca = kubectl.run(r"get configmap kube-root-ca.crt -o jsonpath={.data.ca\.crt}")?;

@@ -7,6 +7,7 @@ use super::*;
 
 const OLD: KubernetesVersion = KubernetesVersion::V1_36;
 const NEW: KubernetesVersion = KubernetesVersion::V1_37;
+const NEWEST: KubernetesVersion = KubernetesVersion::V1_38;
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
 /// Returns a list of master names, one for each letter.
@@ -25,7 +26,7 @@ fn implied() -> Record {
 /// Returns `record` after a change of the cluster's Kubernetes version to `to`, and after some masters have restarted with that version.
 /// Each letter of `restarted` is the name of one such master.
 fn changed(mut record: Record, to: KubernetesVersion, restarted: &str) -> Record {
-    record.change_version(to, "jane", NOW).unwrap();
+    record.change_version(to, &names("abc"), "jane", NOW).unwrap();
     for master in names(restarted) {
         record.rollout.serves(&master, Features::of(to));
     }
@@ -114,4 +115,46 @@ fn admission_manifests_on_a_master_block_a_kubernetes_downgrade() {
     assert!(rollout.obstacles(&members, new).is_empty());
     let switched = new.with(Gate::ManifestBasedAdmissionControlConfig, false);
     assert_eq!(rollout.obstacles(&members, switched).len(), 1);
+}
+
+fn at_1_38() -> Record {
+    changed(changed(implied(), NEW, "abc"), NEWEST, "abc")
+}
+
+fn refusal(mut record: Record, to: KubernetesVersion) -> String {
+    record.change_version(to, &names("abc"), "jane", NOW).unwrap_err().to_string()
+}
+
+/// With one master down, a lowering stays unfinished, and a rollback to 0.7 must still find a record that it can read.
+#[test]
+fn unfinished_lowering_from_1_38_is_stored_without_that_version_and_can_be_undone() {
+    let mut record = changed(at_1_38(), NEW, "ab");
+    assert_eq!(serde_json::to_value(&record).unwrap()["rollout"]["lowering"]["from"], "1.37");
+    record.conclude_check(&names("ab"), &names("x"), &view("abc", "ab"), NOW);
+    assert_eq!(record.settings.kubernetes_version, NEWEST);
+}
+
+#[test]
+fn second_step_in_one_direction_waits_for_the_first_but_the_step_back_does_not() {
+    let raising = changed(implied(), NEW, "ab");
+    assert!(refusal(raising.clone(), NEWEST).starts_with("master c has not finished the change to 1.37"));
+    changed(raising, OLD, "");
+
+    let mut lowering = changed(at_1_38(), NEW, "abc");
+    assert!(refusal(lowering.clone(), OLD).starts_with("master a has not finished"), "nothing was checked");
+    changed(lowering.clone(), NEWEST, "");
+    lowering.conclude_check(&names("abc"), &[], &view("abc", "abc"), NOW);
+    changed(lowering, OLD, "");
+}
+
+#[test]
+fn version_is_not_raised_while_a_gate_is_off_that_the_higher_version_locks() {
+    let mut record = changed(implied(), NEW, "abc");
+    let gates = features::Switch::list("AllowServiceExternalIPs=false,PodCertificateRequest=false");
+    record.settings.feature_gates = gates.flatten().collect();
+    assert_eq!(
+        refusal(record, NEWEST),
+        "Kubernetes 1.38 cannot switch PodCertificateRequest off: first run \
+         `xebec cluster settings --set feature-gates=AllowServiceExternalIPs=false`"
+    );
 }

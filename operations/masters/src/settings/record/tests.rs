@@ -177,3 +177,21 @@ fn restore_keeps_the_wider_cluster_cidr() {
         assert_eq!(joined(record.settings.cluster_cidrs), "10.50.0.0/16");
     }
 }
+
+#[test]
+fn gate_that_an_earlier_release_ignored_joins_the_list_that_a_command_has_set() {
+    const GUARD: &str = "AllowServiceExternalIPs=false";
+    for (before, now, expected) in [
+        ("", "ContainerStopSignals=false", format!("{GUARD},ContainerStopSignals=false")),
+        (
+            "feature-gates=PodsAPI=false",
+            "H2CContainerProbe=true,PodsAPI=false",
+            format!("{GUARD},H2CContainerProbe=true"),
+        ),
+        ("", "H2CContainerProbe=true,PodsAPI=false", "H2CContainerProbe=true,PodsAPI=false".into()),
+    ] {
+        let mut record = cluster(&format!("feature-gates={GUARD}"));
+        start(&mut record, &ran(before), &format!("feature-gates={now}"));
+        assert_eq!(record.settings.feature_gates.to_string(), expected);
+    }
+}
