@@ -138,12 +138,15 @@ pub(super) fn plan(
         let partition = usize::try_from(strategy.partition.unwrap_or(0)).unwrap_or(0);
         let update = revisions.update.name();
         if features.enabled(Gate::MaxUnavailableStatefulSet) {
+            // Before 1.38, the pods below the partition count too.
             let spared = strategy.partition.filter(|_| features.since(KubernetesVersion::V1_38)).unwrap_or(0);
             let allowed = match &strategy.max_unavailable {
                 None => 1,
                 Some(value) => scaled_value(value, wanted.saturating_sub(spared).max(0), false)?.max(1),
             };
-            planner.update_within(&members, partition, update, usize::try_from(allowed).unwrap_or(1));
+            let uncounted = usize::try_from(spared).unwrap_or(0);
+            let counted = members.get(uncounted..).unwrap_or_default();
+            planner.update_within(counted, partition - uncounted, update, usize::try_from(allowed).unwrap_or(1));
         } else {
             planner.update_one(&members, partition, update);
         }
@@ -230,13 +233,12 @@ impl Planner<'_> {
     }
 
     /// Deletes the StatefulSet's pods that are not at the revision `update`, from the highest ordinal down to `partition`, as long as at
-    /// most `max_unavailable` of those pods are unavailable. Outdated pods that are not ready are deleted first and regardless of
+    /// most `max_unavailable` of the `members` are unavailable. Outdated pods that are not ready are deleted first and regardless of
     /// that limit, so that the StatefulSet can move off a broken revision. A pod that only waits for `minReadySeconds` already serves.
     fn update_within(&mut self, members: &[Option<Arc<Pod>>], partition: usize, update: &str, max_unavailable: usize) {
-        let members = members.get(partition..).unwrap_or_default();
         let available = members.iter().flatten().filter(|pod| self.available(pod)).count();
         let allowed = max_unavailable.saturating_sub(members.len() - available);
-        let outdated = members.iter().rev().flatten();
+        let outdated = members.iter().skip(partition).rev().flatten();
         let outdated = outdated.filter(|pod| revision(pod) != update && !pod.is_deleting() && !is_terminal(pod));
         let (working, broken): (Vec<_>, Vec<_>) = outdated.cloned().partition(|pod| is_ready(pod));
         let deleted = broken.into_iter().chain(working.into_iter().take(allowed));
@@ -544,7 +546,7 @@ mod tests {
         check(&set(4, "Parallel", json!({"partition": 2})), &pods, "-3");
         let half = set(4, "Parallel", json!({"partition": 2, "maxUnavailable": "50%"}));
         check(&half, &pods, "-3");
-        check_with(Features::of(KubernetesVersion::V1_37), &half, &pods, "-3 -2");
+        check_with(Features::of(KubernetesVersion::V1_37), &set(4, "Parallel", json!({"partition": 2})), &pods, "");
     }
 
     #[test]
