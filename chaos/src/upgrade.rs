@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use features::KubernetesVersion;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use testbed::{Random, until};
 use tokio::time::sleep;
 

@@ -52,7 +52,7 @@ pub enum DeviceValue<'v> {
 }
 
 impl<'v> DeviceValue<'v> {
-    fn to_value(&self) -> Result<Value<'v>, String> {
+    fn to_value(&self) -> Result<Value<'v>, Error> {
         Ok(match self {
             Self::Bool(value) => Value::Bool(*value),
             Self::Int(value) => Value::Int(*value),

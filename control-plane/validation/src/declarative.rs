@@ -67,7 +67,7 @@ const TABLE: &[(u32, &str, &str, &str, Change)] = &[
     (37, ALL, OWNER, EMPTY, OfOwner("must not be empty")),
     (37, "cronjobs", "spec.schedule", MISSING, Required),
     (38, "csidrivers", "spec.volumeLifecycleModes", IMMUTABLE, Null(IMMUTABLE)),
-    (38, "csistoragecapacities", "storageClassName", EMPTY, Required),
+    (38, "csistoragecapacities", "storageClassName", "value: \"\": a lowercase", Required),
     (37, "endpointslices", "addressType", IMMUTABLE, Null(IMMUTABLE)),
     (38, "endpointslices", "addressType", "Unsupported value", SkippedIfChanged),
     (37, "endpointslices", "endpoints.addresses", MISSING, Required),
@@ -139,11 +139,14 @@ pub fn restate(plural: &str, object: &Value, features: Features, errors: FieldEr
     let rows = Vec::from_iter(rows);
     let changed = errors.iter().filter(|error| error.detail == IMMUTABLE);
     let changed: HashSet<_> = changed.map(|error| &error.field).collect();
+    // Generated checks do not look into a spec that may not change at all, so the handwritten errors about its fields stay.
+    let is_spec_skipped = changed.iter().any(|field| *field == "spec") && rows.iter().any(|row| row.2 == "spec");
     let mut ranked = Vec::new();
     for error in errors.iter() {
         let (path, body) = (without_indices(&error.field), error.body());
         let is_at = |end: &str| path.strip_suffix(end).is_some_and(|start| start.is_empty() || start.ends_with('.'));
         let rank = rows.iter().position(|row| row.2.split(' ').any(is_at) && body.contains(row.3));
+        let rank = rank.filter(|_| !(is_spec_skipped && path.starts_with("spec.")));
         match rank.map(|rank| rows[rank].4) {
             None => ranked.push((rank, error.clone())),
             Some(SkippedIfChanged) if changed.contains(&error.field) => {}

@@ -133,7 +133,7 @@ fn change(object: &Value, old: &Value, features: Features, errors: &mut Errors) 
         errors.push(FieldError::forbidden(&spec.child(field), why));
     };
     // Unlike upstream, a node may gain the second family, so that a running cluster can become dual-stack.
-    let gains_family = before.len() == 1 && new.len() == 2 && new[0] == before[0];
+    let gains_family = before.len() == 1 && new.len() == 2 && new[0] == before[0] && new[1] != new[0];
     if !before.is_empty() && new.len() != before.len() && !gains_family && !is_cleared {
         keep("podCIDRs", "podCIDR");
     } else {

@@ -273,7 +273,11 @@ mod tests {
             (status("Bound", Some("2026-01-01T00:00:00Z")), "1970-01-01T00:00:00Z"),
             (status("Bound", Some("2026-02-02T00:00:00Z")), "2026-02-02T00:00:00Z"),
         ] {
-            PersistentVolume.prepare_status_update(&mut new, &old, Timestamp::UNIX_EPOCH);
+            PersistentVolume { features: Features::NEWEST }.prepare_status_update(
+                &mut new,
+                &old,
+                Timestamp::UNIX_EPOCH,
+            );
             assert_eq!(new.text(&PHASE_TIME), time);
         }
     }

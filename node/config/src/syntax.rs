@@ -128,24 +128,44 @@ pub(super) fn pairs(text: &str, sign: char) -> impl Iterator<Item = (&str, Optio
     })
 }
 
-/// Splits a list of `KEY=VALUE` whose values may have commas: an item without `=` continues the value before it.
+/// Splits a list of `KEY=VALUE` whose values may have commas: a number without `=` continues the value before it.
 pub(super) fn pairs_with_commas(text: &str) -> Vec<(String, String)> {
     let mut all: Vec<(String, String)> = Vec::new();
     for (key, value) in pairs(text, '=') {
         match (value, all.last_mut()) {
-            (None, Some((_, earlier))) => earlier.extend([",", key]),
+            (None, Some((_, earlier))) if continues_value(key) => earlier.extend([",", key]),
             _ => all.push((key.into(), value.unwrap_or_default().into())),
         }
     }
     all
 }
 
+fn continues_value(item: &str) -> bool {
+    item.starts_with(|first: char| first.is_ascii_digit()) && !item.contains(['=', '<'])
+}
+
 /// Merges two lists of pairs. A pair in `later` replaces an earlier pair with the same key.
 pub(super) fn merge_pairs(earlier: &str, later: &str, sign: char) -> String {
+    let mut pair_stays = true;
     let stays = |item: &&str| {
-        let key = item.split(sign).next().unwrap_or_default().trim();
-        pairs(later, sign).all(|(other, _)| other != key)
+        if !continues_value(item) {
+            let key = item.split(sign).next().unwrap_or_default().trim();
+            pair_stays = pairs(later, sign).all(|(other, _)| other != key);
+        }
+        pair_stays
     };
     let all: Vec<&str> = items(earlier).filter(stays).chain(items(later)).collect();
     all.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_numbers_continue_a_value_and_they_are_replaced_with_it() {
+        let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+        assert_eq!(pairs_with_commas("a=1,2-3,b"), [pair("a", "1,2-3"), pair("b", "")]);
+        assert_eq!(merge_pairs("a=1,ports=2,3,c=4,5", "ports=6", '='), "a=1,c=4,5,ports=6");
+    }
 }

@@ -107,7 +107,7 @@ const PODS: &[Row] = &[
         "Comma-separated unsafe sysctls that pods may set; a pattern such as `net.core.*` allows all with that prefix. Some affect \
          more than the pod that sets them: taint the node"),
     row(["defaultPodSysctls", "", "default-pod-sysctls"], Pairs('='), "SYSCTLS", at!(config.default_pod_sysctls, sysctls, |v| pairs_text(&v.0)),
-        "Sysctls of new pods that do not set them, e.g. net.core.somaxconn=8192; needs Kubernetes 1.38"),
+        "Sysctls of new pods that do not set them, e.g. net.core.somaxconn=8192; needs the feature gate DefaultPodSysctls"),
     row(same("containerLogMaxSize", "container-log-max-size"), Text, "SIZE", at!(config.container_log_max_size, size, size_text),
         "Size at which a container's log is rotated"),
     row(same("containerLogMaxFiles", "container-log-max-files"), Number, "NUMBER", at!(config.container_log_max_files, |t| number(t, 2..=100_000), plain),

@@ -68,7 +68,7 @@ impl Parts {
         let rules = ResizeRules { features: config.features, swap: cgroups.swap(), cgroup_v2: cgroups.is_unified() };
         if !config.kubelet.default_pod_sysctls.0.is_empty() && !config.features.enabled(Gate::DefaultPodSysctls) {
             tracing::warn!(
-                "--default-pod-sysctls has no effect: it needs Kubernetes 1.38 and the feature gate DefaultPodSysctls"
+                "--default-pod-sysctls has no effect: it needs a version of Kubernetes that has the feature gate DefaultPodSysctls on"
             );
         }
         Ok(Parts {

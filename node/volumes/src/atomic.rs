@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use super::ownership;
@@ -136,8 +136,11 @@ fn same(directory: &Path, files: &Files, group: Option<i64>) -> bool {
     let equal = |(name, file): (&String, &File)| {
         let path = directory.join(name);
         let added = if group.is_some() { 0o440 } else { 0 };
-        let mode = std::fs::metadata(&path).map(|m| m.permissions().mode() & 0o777).ok();
-        mode == Some((file.mode | added) & 0o777) && std::fs::read(&path).is_ok_and(|data| data == file.data)
+        let has_access = |found: std::fs::Metadata| {
+            found.mode() & 0o777 == (file.mode | added) & 0o777
+                && file.uid.is_none_or(|uid| uid == i64::from(found.uid()))
+        };
+        std::fs::metadata(&path).is_ok_and(has_access) && std::fs::read(&path).is_ok_and(|data| data == file.data)
     };
     count(directory) == files.len() && files.iter().all(equal)
 }
@@ -159,6 +162,17 @@ mod tests {
     fn files(list: &[(&str, &str)]) -> Files {
         let file = |data: &str| File { data: data.into(), mode: 0o644, uid: None };
         list.iter().map(|(name, data)| (name.to_string(), file(data))).collect()
+    }
+
+    #[test]
+    fn file_with_another_owner_is_written_again() {
+        let (volume, mut files) = (tempfile::tempdir().unwrap(), files(&[("a", "1")]));
+        write(volume.path(), &files, None).unwrap();
+        let own = i64::from(volume.path().metadata().unwrap().uid());
+        for (uid, is_same) in [(own, true), (own + 1, false)] {
+            files.get_mut("a").unwrap().uid = Some(uid);
+            assert_eq!(same(&volume.path().join(DATA), &files, None), is_same);
+        }
     }
 
     #[test]

@@ -253,14 +253,15 @@ pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>, features: F
 /// Returns the error for a request body whose kind or API version differs from the one that the URL names.
 fn foreign(found: &Expected<'_>, expected: &Expected<'_>, features: Features) -> Status {
     let target = package(expected, features);
-    let source = package(found, features).filter(|source| target.is_some_and(|t| scheme(t) == scheme(source)));
+    let source = package(found, features)
+        .filter(|source| target.is_some_and(|t| scheme(t, features) == scheme(source, features)));
     let version = found.api_version.rsplit('/').next().unwrap_or_default();
     let why = match (source, target) {
         (None, Some(target)) => format!(
             "no kind {} is registered for version {} in scheme {:?}",
             go_quote(found.kind),
             go_quote(found.api_version),
-            scheme(target)
+            scheme(target, features)
         ),
         (Some(source), Some(target)) if (source, found.kind) != (target, expected.kind) => {
             format!("converting ({version}.{}) to ({target}.{}): unknown conversion", found.kind, expected.kind)
@@ -292,8 +293,11 @@ fn package<'a>(stated: &Expected<'a>, features: Features) -> Option<&'a str> {
 
 /// Returns the source file and line at which upstream creates the `runtime.Scheme` for the kinds of the Go package `package`. Upstream's
 /// error messages quote that location, so Xebec's do too.
-fn scheme(package: &str) -> &'static str {
+fn scheme(package: &str, features: Features) -> &'static str {
     match package {
+        "apiextensions" if features.since(features::KubernetesVersion::V1_37) => {
+            "k8s.io/apiextensions-apiserver/pkg/apiserver/apiserver.go:56"
+        }
         "apiextensions" => "k8s.io/apiextensions-apiserver/pkg/apiserver/apiserver.go:55",
         "apiregistration" => "k8s.io/kube-aggregator/pkg/apiserver/scheme/scheme.go:28",
         _ => "pkg/api/legacyscheme/scheme.go:30",

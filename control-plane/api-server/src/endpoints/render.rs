@@ -201,9 +201,9 @@ fn metadata_only(mut object: Value, version: &str) -> Value {
 }
 
 /// Adds the resourceVersion of `written`, the object that was written or deleted, to the success `status`. A client can then wait until its
-/// own cache has reached that version. Before Kubernetes 1.37, the status is returned unchanged.
+/// own cache has reached that version. Before Kubernetes 1.38, the status is returned unchanged.
 pub(crate) fn with_version_of(written: &[u8], mut status: Value, features: Features) -> Value {
-    if features.since(KubernetesVersion::V1_37)
+    if features.since(KubernetesVersion::V1_38)
         && let Some(version) = api_machinery::scan::metadata_text(written, "resourceVersion")
     {
         status["metadata"]["resourceVersion"] = version.into_owned().into();

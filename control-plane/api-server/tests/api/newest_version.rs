@@ -82,7 +82,7 @@ async fn get_with_an_invalid_resource_version_is_a_bad_request() {
 #[tokio::test]
 async fn responses_to_delete_binding_and_eviction_have_a_resource_version() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
-    for (version, expected) in [(KubernetesVersion::V1_36, false), (KubernetesVersion::V1_37, true)] {
+    for (version, expected) in [(KubernetesVersion::V1_37, false), (KubernetesVersion::V1_38, true)] {
         let server = start_at(version, &MemoryStore::default()).await;
         server.post(MAPS, &map("a", "")).await.expect("created");
         let pod = server.post(PODS, &crate::pod("p")).await.expect("created");

@@ -229,7 +229,7 @@ pub(super) fn total(values: impl IntoIterator<Item = i64>) -> i64 {
 
 fn average(values: impl ExactSizeIterator<Item = i64>) -> i64 {
     let count = values.len().max(1) as i128;
-    i64::try_from(values.map(i128::from).sum::<i128>() / count).expect("an average lies between its values")
+    i64::try_from(values.map(i128::from).sum::<i128>() / count).expect("an average is between its values")
 }
 
 fn utilization(samples: &PodMetricsInfo, requests: &BTreeMap<&str, i64>, target: i32) -> Result<Average, String> {

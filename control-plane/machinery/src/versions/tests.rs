@@ -223,6 +223,10 @@ fn lowering_from_1_38_names_what_objects_would_lose() {
     };
     for (object, expected) in [
         (probing("HTTP1"), ""),
+        (
+            object("apps/v1", "Deployment", json!({"spec": {"template": {"spec": probing("HTTP1")["spec"]}}})),
+            "spec.template.spec.containers[0].livenessProbe.httpGet.protocol",
+        ),
         (probing("HTTP2"), "spec.containers[0].livenessProbe.httpGet.protocol"),
         (object("v1", "Pod", json!({"status": {"containerStatuses": [{"stopSignal": "SIGTERM"}]}})), ""),
         (recreated.clone(), "spec.updateStrategy.type"),

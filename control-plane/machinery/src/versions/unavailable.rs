@@ -20,9 +20,8 @@ const REPORTS: [(&str, &str); 3] = [
 
 /// The default values that a feature sets in every object of a type. Each entry holds the type, the field, and the value as JSON. Each of
 /// these values selects the same behavior as if the feature did not exist.
-const DEFAULTS: [(&str, &str, &str); 3] = [
+const DEFAULTS: [(&str, &str, &str); 2] = [
     ("CSIDriverSpec", "preventPodSchedulingIfMissing", "false"),
-    ("HTTPGetAction", "protocol", "\"HTTP1\""),
     ("RollingUpdateStatefulSetStrategy", "maxUnavailable", "1"),
 ];
 
@@ -77,8 +76,8 @@ impl Change {
 }
 
 fn search(kind: &Kind, object: &Value, features: Features) -> Search {
-    let mut search =
-        Search { schema: Schema::of(features.version()), features, found: Vec::new(), sysctls: Vec::new() };
+    let (schema, is_pod) = (Schema::of(features.version()), kind.kind == "Pod");
+    let mut search = Search { schema, features, is_pod, found: Vec::new(), sysctls: Vec::new() };
     let (group, version) = match object.api_version() {
         "" => (&*kind.group, kind.versions.first().map_or("", |v| &**v)),
         stated => stated.split_once('/').unwrap_or(("", stated)),
@@ -135,6 +134,7 @@ fn calls_of(call: &str, value: &Value, path: &str, found: &mut Vec<String>) {
 struct Search {
     schema: &'static Schema,
     features: Features,
+    is_pod: bool,
     found: Vec<String>,
     sysctls: Vec<String>,
 }
@@ -180,6 +180,8 @@ impl Search {
             }
             None if !is_in_any_version(holder, name) => {}
             _ if is_implied(definition.short_name(), name, value) => {}
+            // Only pods get and lose this default. A template would keep it, while each ReplicaSet that is made from it would not.
+            _ if self.is_pod && place == ("HTTPGetAction", "protocol", "HTTP1") => {}
             _ => self.found.push(path.to_owned()),
         }
     }

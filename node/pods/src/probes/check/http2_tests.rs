@@ -74,7 +74,7 @@ async fn probes_use_h2c_and_tls_only_if_they_ask_for_it_and_the_gate_is_on() {
 }
 
 #[tokio::test]
-async fn grpc_probe_of_a_closed_port_names_the_refusal() {
+async fn grpc_probe_of_a_closed_port_names_the_rejection() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = socket.local_addr().unwrap();

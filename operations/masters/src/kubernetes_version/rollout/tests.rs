@@ -121,7 +121,7 @@ fn at_1_38() -> Record {
     changed(changed(implied(), NEW, "abc"), NEWEST, "abc")
 }
 
-fn refusal(mut record: Record, to: KubernetesVersion) -> String {
+fn rejection(mut record: Record, to: KubernetesVersion) -> String {
     record.change_version(to, &names("abc"), "jane", NOW).unwrap_err().to_string()
 }
 
@@ -137,11 +137,11 @@ fn unfinished_lowering_from_1_38_is_stored_without_that_version_and_can_be_undon
 #[test]
 fn second_step_in_one_direction_waits_for_the_first_but_the_step_back_does_not() {
     let raising = changed(implied(), NEW, "ab");
-    assert!(refusal(raising.clone(), NEWEST).starts_with("master c has not finished the change to 1.37"));
+    assert!(rejection(raising.clone(), NEWEST).starts_with("master c has not finished the change to 1.37"));
     changed(raising, OLD, "");
 
     let mut lowering = changed(at_1_38(), NEW, "abc");
-    assert!(refusal(lowering.clone(), OLD).starts_with("master a has not finished"), "nothing was checked");
+    assert!(rejection(lowering.clone(), OLD).starts_with("master a has not finished"), "nothing was checked");
     changed(lowering.clone(), NEWEST, "");
     lowering.conclude_check(&names("abc"), &[], &view("abc", "abc"), NOW);
     changed(lowering, OLD, "");
@@ -153,7 +153,7 @@ fn version_is_not_raised_while_a_gate_is_off_that_the_higher_version_locks() {
     let gates = features::Switch::list("AllowServiceExternalIPs=false,PodCertificateRequest=false");
     record.settings.feature_gates = gates.flatten().collect();
     assert_eq!(
-        refusal(record, NEWEST),
+        rejection(record, NEWEST),
         "Kubernetes 1.38 cannot switch PodCertificateRequest off: first run \
          `xebec cluster settings --set feature-gates=AllowServiceExternalIPs=false`"
     );

@@ -92,7 +92,7 @@ def node(images):
     show_kubelet_its_sysctls()
     write("kubelet.json", {
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "clusterDNS": ["10.96.0.10"],
-        "authentication": {"x509": {"clientCAFile": "pki/ca.crt"}}, "failSwapOn": False, "oomScoreAdj": 0,
+        "authentication": {"x509": {"clientCAFile": "pki/ca.crt"}}, "failSwapOn": False, "failCgroupV1": False, "oomScoreAdj": 0,
         "evictionHard": {"memory.available": "10Mi"}, "imageGCHighThresholdPercent": 100, "volumePluginDir": os.path.abspath("flex"),
     })
     kubelet()
