@@ -147,7 +147,7 @@ fn a_crd_with_invalid_rules_is_rejected() {
     let unknown = errors(json!({"rule": "nothing"}), text());
     assert!(unknown.starts_with(&format!("{location}.rule: Invalid value: {{\"Rule\":\"nothing\"")), "{unknown}");
     assert!(
-        unknown.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'nothing' (in container '')")
+        unknown.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'nothing'")
     );
     assert_eq!(
         errors(json!({"rule": "self == 'x'", "optionalOldSelf": true}), text()),

@@ -153,7 +153,11 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
         "csidrivers",
         StrategyOptions { generation: GenerationPolicy::FromFirstChange, ..RETURNED_CONDITIONAL },
     ),
-    ("storage.k8s.io", "csinodes", StrategyOptions { created_with_status: true, ..RETURNED_CONDITIONAL }),
+    (
+        "storage.k8s.io",
+        "csinodes",
+        StrategyOptions { created_with_status: true, returns_deleted: true, ..STATUS_ONLY_CONDITIONAL },
+    ),
     ("storage.k8s.io", "csistoragecapacities", CONDITIONAL),
     ("storage.k8s.io", "storageclasses", RETURNED),
     ("storage.k8s.io", "volumeattachments", StrategyOptions { returns_deleted: true, ..STATUS_ONLY_CONDITIONAL }),

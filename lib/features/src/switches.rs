@@ -192,7 +192,7 @@ mod tests {
             ("BtreeWatchCache=false", None),
             ("HPAScaleToZero=false", None),
             ("ClusterTrustBundle=false", None),
-            ("WatchList=false", Some(("has no mode without", true))),
+            ("EnvFiles=false", Some(("has no mode without", true))),
             ("NodeSwap=false", Some(("Kubernetes has locked", true))),
             ("AllBeta=false", Some(("AllBeta cannot", true))),
             ("EnvFiles", Some(("expected NAME=true", true))),

@@ -238,6 +238,7 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::WebhookRoundTripLoadBalancing, Switchable),
     (Gate::WinDSR, Lacks),
     (Gate::WinOverlay, Lacks),
+    (Gate::WindowsCPUAndMemoryAffinity, Lacks),
     (Gate::WindowsGracefulNodeShutdown, Lacks),
 ];
 

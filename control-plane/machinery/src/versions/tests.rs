@@ -182,7 +182,9 @@ fn metadata_types_and_references_to_other_objects_are_the_same_in_all_versions()
         for (_, definition) in schema.definitions().filter(|(_, definition)| definition.name.contains(".meta.v1.")) {
             for field in &definition.fields {
                 let element = schema.element_definition(field.ty);
-                lines.push(format!("{} {} {} {} {element:?}", definition.name, field.name, field.number, field.flags));
+                // Only OpenAPI says whether a field is required, and it uses the cluster's own version.
+                let flags = field.flags & !crate::schema::REQUIRED;
+                lines.push(format!("{} {} {} {flags} {element:?}", definition.name, field.name, field.number));
             }
         }
         for kind in ["Pod", "PersistentVolume"] {

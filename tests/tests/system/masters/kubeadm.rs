@@ -177,7 +177,7 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     for (name, wanted) in [
         ("apiVersion", "kubeadm.k8s.io/v1beta4"),
         ("kind", "ClusterConfiguration"),
-        ("kubernetesVersion", "v1.37.0"),
+        ("kubernetesVersion", "v1.38.0"),
         ("controlPlaneEndpoint", joining.server.trim_start_matches("https://")),
         ("podSubnet", "10.42.0.0/16"),
         ("serviceSubnet", "10.43.0.0/16"),

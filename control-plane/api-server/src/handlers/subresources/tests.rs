@@ -71,6 +71,7 @@ fn spec_of(kind: &str) -> Value {
         }
         "Ingress" => json!({"defaultBackend": {"service": {"name": "s", "port": {"number": 80}}}}),
         "ServiceCIDR" => json!({"cidrs": ["10.1.0.0/24"]}),
+        "CSINode" => json!({"drivers": []}),
         "ResourceClaim" => json!({"devices": {}}),
         "DeviceTaintRule" => {
             json!({"deviceSelector": {"driver": "example.com"}, "taint": {"key": "k", "effect": "None"}})
@@ -89,6 +90,7 @@ fn kept_metadata(kind: &str) -> &'static [&'static str] {
         "Pod" => &["ownerReferences"],
         "Deployment" => &["labels"],
         "APIService"
+        | "CSINode"
         | "DeviceTaintRule"
         | "FlowSchema"
         | "PriorityLevelConfiguration"
@@ -249,7 +251,11 @@ async fn resize_subresource_changes_only_container_resources() {
         let name = format!("p{i}");
         let old = cluster.post(PODS, &pod(&name, size("100m"))).await;
         let body = body.to_string().replace("\"name\":\"p\"", &format!("\"name\":\"{name}\""));
-        let body = serde_json::from_str(&body).expect("JSON");
+        let mut body: Value = serde_json::from_str(&body).expect("JSON");
+        if media == "application/json" {
+            // A resize can change volumes too, so a whole pod must keep them.
+            body["spec"]["volumes"] = old["spec"]["volumes"].clone();
+        }
         let path = format!("{PODS}/{name}/resize?fieldManager=m&force=true");
         let new = cluster.by("sizer", verb, &path, media, &body).await.expect(media);
         let container = |pod: &Value| pod["spec"]["containers"][0].clone();
