@@ -111,7 +111,7 @@ fn wrong_texts_and_lists() -> Cases {
         (json!({"set": ["a", "b", "a"]}), &[r#"spec.set[2]: Duplicate value: "a""#]),
         (json!({"map": [{"v": "x", "k": "a"}, {"k": "a"}]}), &[r#"spec.map[1]: Duplicate value: {"k":"a"}"#]),
         (json!({"map": [{"v": "x"}]}), &["spec.map[0].k: Required value"]),
-        (json!({"len": "a"}), &[r#"spec.len: Invalid value: "a": spec.len in body should be at least 2 chars long"#]),
+        (json!({"len": "a"}), &["spec.len: Too short: must be at least 2 characters"]),
         (json!({"len": "abcd"}), &["spec.len: Too long: may not be more than 3 bytes"]),
         (json!({"len": "äöü"}), &[]),
         (json!({"pat": "A"}), &[r#"spec.pat: Invalid value: "A": spec.pat in body should match '^[a-z]+$'"#]),
@@ -123,7 +123,7 @@ fn wrong_texts_and_lists() -> Cases {
 
 fn wrong_others() -> Cases {
     vec![
-        (json!({"items": []}), &["spec.items: Invalid value: 0: spec.items in body should have at least 1 items"]),
+        (json!({"items": []}), &["spec.items: Too few: 0: must have at least 1 item"]),
         (json!({"items": [1, 2, 3]}), &["spec.items: Too many: 3: must have at most 2 items"]),
         (
             json!({"port": true}),

@@ -281,7 +281,7 @@ mod tests {
                     "ports": [{"containerPort": 80, "hostPort": 80, "protocol": "TCP"}],
                     "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}},
                     "env": [{"name": "E", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}}}],
-                    "livenessProbe": {"httpGet": {"port": 80, "path": "/", "scheme": "HTTP"}, "periodSeconds": 3,
+                    "livenessProbe": {"httpGet": {"port": 80, "path": "/", "scheme": "HTTP", "protocol": "HTTP1"}, "periodSeconds": 3,
                         "timeoutSeconds": 1, "successThreshold": 1, "failureThreshold": 3}}]})
         );
     }

@@ -293,10 +293,7 @@ mod tests {
         assert_eq!(created(&STATEFUL_SET, set(json!({}))), [""; 0]);
         assert_eq!(updated(&STATEFUL_SET, set(json!({"replicas": 3})), &set(json!({}))), [""; 0]);
         let errors = updated(&STATEFUL_SET, set(json!({"serviceName": "t"})), &set(json!({})));
-        assert!(
-            errors[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than"),
-            "{errors:?}"
-        );
+        assert_eq!(errors, [r#"spec.serviceName: Invalid value: "t": field is immutable"#]);
         assert_eq!(
             created(&STATEFUL_SET, set(json!({"podManagementPolicy": "x"}))),
             ["spec.podManagementPolicy: Invalid value: \"x\": must be 'OrderedReady' or 'Parallel'"]
