@@ -20,7 +20,7 @@ use http::header::{HeaderValue, USER_AGENT};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::allowance::Allowance;
+use super::allowance::{Allowance, Refused};
 use super::event::{Event, ObjectReference, User};
 use super::log::Log;
 use super::policy::{Level, RequestAuditConfig, Stage};
@@ -36,6 +36,7 @@ const RESPONSE_BYTES_LIMIT: usize = 10 << 20;
 const USUAL_LINE_BYTES: usize = 1024;
 /// The annotation that marks an audit event whose objects were left out.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
+const DECISION: &str = "authorization.k8s.io/decision";
 const MANAGED_FIELDS: &str = "managedFields";
 
 /// The head of a request as it was received, before it is parsed.
@@ -53,6 +54,8 @@ pub(crate) struct Received<'a> {
 pub(crate) struct Record {
     log: Log,
     allowance: Option<Arc<Allowance>>,
+    /// Whether the request reads a node's metrics under the built-in policy, which records that only if it is refused.
+    is_scrape: bool,
     audit_config: RequestAuditConfig,
     id: String,
     received: String,
@@ -91,6 +94,7 @@ impl Record {
         });
         let record = Self {
             log,
+            is_scrape: allowance.is_some() && is_scrape(info),
             allowance,
             audit_config,
             id: api_machinery::new_uid(),
@@ -129,7 +133,7 @@ impl Record {
 
     pub fn decided(&mut self, decision: &Decision) {
         let word = if decision.is_allowed() { "allow" } else { "forbid" };
-        self.annotations.insert("authorization.k8s.io/decision", word.to_owned());
+        self.annotations.insert(DECISION, word.to_owned());
         self.annotations.insert("authorization.k8s.io/reason", decision.reason.clone());
     }
 
@@ -241,7 +245,7 @@ impl Record {
     }
 
     fn write(&self, stage: Stage) {
-        if self.audit_config.omit_stages.contains(&stage) {
+        if self.audit_config.omit_stages.contains(&stage) || self.is_scrape && self.refused().is_none() {
             return;
         }
         let now = match stage {
@@ -274,18 +278,21 @@ impl Record {
         let mut line = Vec::with_capacity(USUAL_LINE_BYTES);
         serde_json::to_writer(&mut line, &event).expect("an event is JSON");
         line.push(b'\n');
-        if self.allowance.as_ref().is_none_or(|allowance| allowance.admits(line.len(), self.is_refused_stranger())) {
+        if self.allowance.as_ref().is_none_or(|allowance| allowance.admits(line.len(), self.refused())) {
             self.log.write(line);
         }
     }
 
-    /// Returns whether the request had no credentials, and has not succeeded.
-    fn is_refused_stranger(&self) -> bool {
+    /// Returns the kind of client, if the request has failed and was either not authorized or had no credentials.
+    fn refused(&self) -> Option<Refused> {
         let has_succeeded = self
             .status
             .as_ref()
             .is_some_and(|status| status["code"].as_u64() < Some(400) && status["message"].is_null());
-        self.user.as_ref().is_none_or(|user| user.name == "system:anonymous") && !has_succeeded
+        let is_allowed = self.annotations.get(DECISION).is_some_and(|decision| decision == "allow");
+        let is_anonymous = self.user.as_ref().is_none_or(|user| user.name == "system:anonymous");
+        let clients = if is_anonymous { Refused::Anonymous } else { Refused::Authenticated };
+        (!has_succeeded && (is_anonymous || !is_allowed)).then_some(clients)
     }
 }
 
@@ -306,6 +313,14 @@ impl Drop for Record {
         }
         self.write(Stage::ResponseComplete);
     }
+}
+
+/// Returns whether the request reads a node's metrics. A policy cannot say that, because its rules do not see the path behind a proxy.
+fn is_scrape(info: &RequestInfo) -> bool {
+    const PATHS: [&str; 6] =
+        ["/metrics", "/metrics/cadvisor", "/metrics/probes", "/metrics/resource", "/metrics/slis", "/stats/summary"];
+    (info.verb, &*info.group, &*info.resource, &*info.subresource) == ("get", "", "nodes", "proxy")
+        && PATHS.contains(&&*info.rest)
 }
 
 /// Returns a response body as JSON for the audit log. A protobuf body is converted: completely if `whole` is set, and otherwise only its

@@ -17,8 +17,12 @@ fn auditor(directory: &Path, rules: &str) -> Auditor {
     let policy = directory.join("policy.yaml");
     let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: {rules}\n");
     std::fs::write(&policy, text).expect("write");
+    open(directory, Some(policy))
+}
+
+fn open(directory: &Path, policy_file: Option<PathBuf>) -> Auditor {
     let config = AuditConfig {
-        policy_file: Some(policy),
+        policy_file,
         path: directory.join("audit.log"),
         max_size_megabytes: 10,
         max_age_days: 0,
@@ -207,4 +211,43 @@ async fn audit_event_of_a_create_takes_the_name_from_the_response_or_on_failure_
     }
     let lines = lines(&auditor, directory.path()).await;
     assert_eq!(Vec::from_iter(lines.iter().map(|line| &line["objectRef"]["name"])), ["m", "second"]);
+}
+
+#[tokio::test]
+async fn default_log_leaves_out_only_the_allowed_scrapes_of_a_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let auditor = open(directory.path(), None);
+    for (method, rest, is_allowed, is_recorded) in [
+        (Method::GET, "metrics/cadvisor", true, false),
+        (Method::GET, "metrics/cadvisor", false, true),
+        (Method::POST, "metrics/cadvisor", true, true),
+        (Method::GET, "metrics/../exec/a/b/c", true, true),
+    ] {
+        let before = lines(&auditor, directory.path()).await.len();
+        let mut record = begin(&auditor, method, &format!("/api/v1/nodes/n/proxy/{rest}")).expect("wanted");
+        record.decided(&if is_allowed { Decision::allow("") } else { Decision::no_opinion("") });
+        let mut outcome = if is_allowed { Ok(Response::json(StatusCode::OK, "{}")) } else { Err(forbidden()) };
+        record.conclude(&mut outcome, false, Features::NEWEST);
+        assert_eq!(lines(&auditor, directory.path()).await.len() > before, is_recorded, "{rest} {is_allowed}");
+    }
+}
+
+fn forbidden() -> Status {
+    Status::new(403, api_machinery::Reason::Forbidden, "no role")
+}
+
+#[tokio::test]
+async fn account_without_roles_cannot_fill_the_default_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let auditor = open(directory.path(), None);
+    let path = format!("/{}", "a".repeat(100_000));
+    for _ in 0..30 {
+        let mut record = begin(&auditor, Method::POST, &path).expect("wanted");
+        record.decided(&Decision::no_opinion(""));
+        record.conclude(&mut Err(forbidden()), false, Features::NEWEST);
+    }
+    create(&auditor);
+    let lines = lines(&auditor, directory.path()).await;
+    let codes = Vec::from_iter(lines.iter().map(|line| line["responseStatus"]["code"].as_u64()));
+    assert_eq!(codes, [vec![Some(403); 10], vec![Some(201)]].concat());
 }
