@@ -94,7 +94,7 @@ struct Shared {
     policy: Policy,
     /// Whether the audit policy also applies to requests from within this process, such as those of the scheduler and the controllers.
     in_process: bool,
-    /// Only the built-in policy has one. An administrator's records what it says.
+    /// Only the built-in policy has one, and leaves out scrapes of nodes. An administrator's records what it says.
     allowance: Option<Arc<Allowance>>,
     log: Log,
 }

@@ -63,5 +63,5 @@ pub use storage::memory::MemoryStore;
 pub use storage::readiness::{POST_START_CHECK, quorum_check};
 pub use storage::store::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
-    WatchBatch,
+    WatchBatch, escape_bytes,
 };

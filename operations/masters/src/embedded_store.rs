@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api_server::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
-    WatchBatch,
+    WatchBatch, escape_bytes,
 };
 use bytes::Bytes;
 use dyn_async::dyn_async;
@@ -138,13 +138,14 @@ fn event(event: &store::Event) -> StoreEvent {
     }
 }
 
-/// Returns the number of bytes that the entries of the change journal, which records changes for `xebec undo`, add to a transaction. These
-/// bytes do not count against the limit on an object's size.
-fn journal_bytes(txn: &Txn) -> usize {
+/// Returns the bytes of a transaction that do not count against the limit on an object's size: the object's escapes, and the entries of the
+/// change journal, which records changes for `xebec undo`.
+fn uncounted_bytes(txn: &Txn) -> usize {
     /// The maximum number of bytes that one operation adds to an encoded transaction, beyond its key and its value.
     const OVERHEAD: usize = 32;
     let sizes = txn.then.iter().map(|op| match op {
         Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => key.len() + value.len() + OVERHEAD,
+        Op::Put { value, .. } => escape_bytes(value),
         _ => 0,
     });
     sizes.sum()
@@ -152,7 +153,7 @@ fn journal_bytes(txn: &Txn) -> usize {
 
 async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
     // The write of a Service has an operation for each node port that it takes or releases.
-    let member = member.with_extra_txn_ops(usize::from(u16::MAX)).with_extra_request_bytes(journal_bytes(&txn));
+    let member = member.with_extra_txn_ops(usize::from(u16::MAX)).with_extra_request_bytes(uncounted_bytes(&txn));
     let request = store::TxnRequest {
         compare: txn.compares.into_iter().map(compare).collect(),
         success: txn.then.into_iter().map(operation).collect(),

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::storage::store::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
-    WatchBatch,
+    WatchBatch, escape_bytes,
 };
 
 /// The state of a key from one revision until its next change. `entry` is `None` if the key was deleted at that revision.
@@ -214,7 +214,7 @@ impl Store for MemoryStore {
             return Err(StoreError::Unavailable("the leader does not respond".into()));
         }
         let sizes = txn.then.iter().map(|op| match op {
-            Op::Put { key, value, .. } => key.len() + value.len(),
+            Op::Put { key, value, .. } => key.len() + value.len() - escape_bytes(value),
             Op::Get { key } | Op::Delete { key } => key.len(),
         });
         let bytes: usize = sizes.sum();

@@ -96,6 +96,15 @@ pub struct Txn {
     pub fence: Option<Bytes>,
 }
 
+/// Returns the bytes of a stored object that do not count against the store's limit on a write: the backslashes of JSON. Kubernetes stores
+/// protobuf, and so takes a ConfigMap with 1 MiB of quotes. With the most that is allowed here, an object still fits into a request.
+pub fn escape_bytes(json: &[u8]) -> usize {
+    const MOST: usize = 1280 << 10;
+    /// A smaller object is far below the limit, and is not searched.
+    const LARGE: usize = 256 << 10;
+    if json.len() < LARGE { 0 } else { json.iter().filter(|byte| **byte == b'\\').take(MOST).count() }
+}
+
 /// The result of a transaction.
 #[derive(Clone, Debug)]
 pub struct TxnResult {

@@ -161,6 +161,15 @@ async fn forced_deletion_removes_a_running_pod_that_the_store_cannot_write_again
     assert!(server.get(&path).await.expect_err("gone").is_not_found());
 }
 
+#[tokio::test]
+async fn escapes_of_json_do_not_count_against_the_size_of_an_object() {
+    let server = start_over(MemoryStore::with_entries(1, Vec::new(), 1536 << 10), |_| Vec::new()).await;
+    let text = "\"".repeat(1_000_000);
+    server.post(MAPS, &json!({"metadata": {"name": "m"}, "data": {"a": text}})).await.expect("created");
+    let changed = server.merge(&format!("{MAPS}/m"), &json!({"data": {"b": "1"}})).await.expect("changed");
+    assert!(changed["data"]["a"] == text);
+}
+
 /// Cluster API repairs an object without managers in this way, and waits until it reads its entry back.
 #[tokio::test]
 async fn managers_that_a_client_writes_to_an_object_without_managers_are_stored() {
