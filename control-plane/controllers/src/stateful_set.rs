@@ -117,8 +117,9 @@ impl Controller for StatefulSetController {
         let features = self.context.options.features;
         let actions = if set.is_deleting() { Vec::new() } else { plan::plan(set, &pods, &revisions, now, features)? };
         let mut failure: Option<Error> = None;
-        // A claim may still have an owner that it must not go with, or lack one that it should.
-        let is_held = |action: &Action| matches!(action, Action::Delete(pod) if unowned.contains_key(pod.uid()));
+        // A claim may still be owned by a pod that it must not go with, or lack the owner that a scale-down gives it.
+        let takes_claims = |pod: &Pod| plan::is_condemned(set, pod) || !self.claims.by_owner(pod.uid()).is_empty();
+        let is_held = |action: &Action| matches!(action, Action::Delete(pod) if unowned.contains_key(pod.uid()) && takes_claims(pod));
         for action in actions.into_iter().filter(|action| !is_held(action)) {
             // A pod that waits for the deletion of its claim does not hold up the other pods of a parallel set.
             let is_independent = matches!((&failure, &action), (Some(Error::NotReady(_)), Action::Create { .. }));

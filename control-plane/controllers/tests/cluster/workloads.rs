@@ -271,3 +271,20 @@ async fn deployment_that_cannot_scale_down_still_reports_its_status() {
         cluster.stop().await;
     }
 }
+
+#[tokio::test]
+async fn stateful_set_replaces_a_failed_pod_while_updates_of_its_claim_are_refused() {
+    let cluster = Cluster::without_nodes().await;
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let spec = json!({"replicas": 1, "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]});
+    cluster.create_in::<StatefulSet>("default", workload(spec)).await;
+    let first = cluster.eventually("default", "w-0", |_: &Pod| true).await;
+    let _fault = cluster.reject("Forbidden", 403, |call| call.verb == Verb::Put && call.path.ends_with("/data-w-0"));
+    let delete = json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}});
+    cluster.merge::<StatefulSet>("default", "w", delete).await;
+    let is_seen = |set: &StatefulSet| set.status.as_ref().is_some_and(|status| status.observed_generation == Some(2));
+    cluster.eventually("default", "w", is_seen).await;
+    cluster.merge_into::<Pod>("default", "w-0", "status", json!({"status": {"phase": "Failed"}})).await;
+    cluster.eventually("default", "w-0", |pod: &Pod| pod.metadata.uid != first.metadata.uid).await;
+    cluster.stop().await;
+}
