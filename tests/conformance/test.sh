@@ -51,7 +51,7 @@ testbed up --masters 3 --masters-run-pods --subnet 172.30.99.0 --program "$XEBEC
 # The last master joined as a follower: it forwards the suite's writes, and the controllers run elsewhere.
 # Ginkgo runs the specs marked [Serial] alone, after all others.
 "$ginkgo" --procs="${E2E_PROCESSES:-8}" --timeout=4h --no-color --silence-skips --fail-on-empty \
-    --label-filter=Conformance --focus="${E2E_FOCUS:-.}" "$E2E_TEST" -- \
+    --label-filter="${E2E_LABELS:-Conformance}" --focus="${E2E_FOCUS:-.}" "$E2E_TEST" -- \
     --provider=skeleton --kubeconfig="$TESTBED_DIR/master-3/server/admin.kubeconfig" --report-dir="$results" --disable-log-dump 2>&1 |
     tee "$results/e2e.log"
 for master in master-{1,2,3}; do
