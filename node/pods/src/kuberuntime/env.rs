@@ -33,6 +33,11 @@ pub enum EnvError {
         "the environment and arguments are larger than 6 MiB, or than an equal share of 60 MiB for the pod's containers: mount large values as a volume"
     )]
     TooLarge,
+    /// The runtime would refuse the variable too, but quote its value.
+    #[error(
+        "environment variable {0} has a NUL byte, as text in UTF-16 does: store it in UTF-8, or mount it as a volume"
+    )]
+    Nul(String),
     #[error(transparent)]
     FieldRef(#[from] fieldref::FieldRefError),
     #[error(transparent)]
@@ -102,6 +107,9 @@ pub(crate) fn environment(
     // What the pod defines itself wins over what services add.
     for (name, value) in services {
         own.entry(name).or_insert(value);
+    }
+    if let Some((name, _)) = own.iter().find(|(_, value)| value.contains('\0')) {
+        return Err(EnvError::Nul(name.clone()));
     }
     for word in container.command.iter().chain(&container.args).flatten() {
         size.add(expand(word, |name| lookup(&own, name)).len())?;
@@ -264,6 +272,17 @@ mod tests {
         let container = json!({"name": "c", "envFrom": [{"prefix": "x_", "configMapRef": {"name": "m"}}],
             "env": [{"name": "x_b", "value": "3$(x_a)"}, {"name": "n", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]});
         assert_eq!(run(container, &sources).expect("variables"), "x_a=1 x_b=31 n=p");
+    }
+
+    #[test]
+    fn variable_with_a_nul_byte_is_refused_by_its_name_alone() {
+        let secret = serde_json::from_value(json!({"data": {"DB_PASS": "aHVudGVyMgA="}})).expect("a Secret");
+        let sources = Sources { secrets: [("s".to_string(), Arc::new(secret))].into(), ..Default::default() };
+        let mut container = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}]});
+        let error = run(container.clone(), &sources).unwrap_err().to_string();
+        assert!(error.contains("DB_PASS has a NUL byte") && !error.contains("hunter2"), "{error}");
+        container["env"] = json!([{"name": "DB_PASS", "value": "replaced"}]);
+        assert_eq!(run(container, &sources).expect("variables"), "DB_PASS=replaced");
     }
 
     #[test]
