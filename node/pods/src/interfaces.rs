@@ -79,8 +79,12 @@ pub trait Runtime: Send + Sync {
     /// Returns whether the container runtime's lists of containers and sandboxes are complete, so that one which is not listed is really
     /// gone.
     fn lists_are_complete(&self) -> bool;
-    /// Waits, for a limited time, until the runtime can create sandboxes and containers.
+    /// Returns false while pods may run that the runtime has forgotten (ADR 0164).
+    fn knows_all_pods(&self) -> bool;
+    /// Waits, for a limited time, until the runtime can create containers.
     async fn ready(&self) -> Result<(), Status>;
+    /// Waits, for a limited time, until the runtime can create sandboxes.
+    async fn ready_for_sandbox(&self) -> Result<(), Status>;
     /// Returns why the runtime's network plugin is not ready, if that is known.
     async fn network_error(&self) -> Option<String>;
     /// Returns the stream of runtime events, which ends when the connection does.
@@ -146,6 +150,7 @@ pub trait Resources: Send + Sync {
     async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError>;
     async fn limit_cgroup(&self, pod: &Pod, limits: PodResources);
     async fn remove_cgroup(&self, uid: &str);
+    fn has_processes(&self, uid: &str) -> bool;
     /// Returns the pod's current memory usage in bytes.
     fn memory_usage(&self, pod: &Pod) -> Option<i64>;
     async fn prepare_devices(&self, pod: &Pod) -> Result<(), DeviceError>;

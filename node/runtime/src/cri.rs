@@ -25,7 +25,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
-pub use gate::{Gate, Hold};
+pub use gate::{Connection, Gate, Hold};
 pub use stop_signal::StatusWithSignal;
 use transport::Transport;
 
@@ -67,14 +67,14 @@ fn timed<T>(message: T, limit: Duration) -> Request<T> {
 impl Cri {
     /// A client of the runtime at `endpoint` (`unix:///path`); connects when first used, and again when the runtime restarts.
     pub fn new(endpoint: &str) -> Cri {
-        let path = socket_path(endpoint);
-        let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(tower::service_fn(
-            move |_: Uri| {
-                let path = path.clone();
-                async move { UnixStream::connect(path).await.map(TokioIo::new) }
-            },
-        ));
-        Cri::with_channel(&socket_path(endpoint), channel)
+        let (path, gate) = (socket_path(endpoint), Gate::default());
+        let noted = gate.clone();
+        let connect = tower::service_fn(move |_: Uri| {
+            let (path, gate) = (path.clone(), noted.clone());
+            async move { UnixStream::connect(path).await.inspect(|_| gate.note_connection()).map(TokioIo::new) }
+        });
+        let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(connect);
+        Cri { gate, ..Cri::with_channel(&socket_path(endpoint), channel) }
     }
 
     /// Creates a CRI client that uses `channel`, a connection that the caller has already made.

@@ -59,6 +59,8 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     });
     startup.pending("looking for pods that the container runtime does not know");
     unknown_pods::wait_for_none(&parts.cgroups, &agent.runtime.cri, &config.health).await;
+    let state = (parts.cgroups.clone(), agent.runtime.cri.clone(), config.health.clone());
+    tasks.keep_running("forgotten-pods-task", state, unknown_pods::watch);
     static_pods::start(tasks, config, &agent.client, &pods, saved).await;
     let offline = Offline {
         config: config.clone(),

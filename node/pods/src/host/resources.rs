@@ -35,6 +35,10 @@ impl Resources for HostResources {
         self.cgroups.update_qos_cgroups();
     }
 
+    fn has_processes(&self, uid: &str) -> bool {
+        self.cgroups.pod_runs(uid)
+    }
+
     fn memory_usage(&self, pod: &Pod) -> Option<i64> {
         self.cgroups.pod_memory(pod)
     }

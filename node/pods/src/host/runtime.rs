@@ -24,8 +24,16 @@ impl Runtime for Cri {
         self.gate().lists_are_complete()
     }
 
+    fn knows_all_pods(&self) -> bool {
+        self.gate().knows_all_pods()
+    }
+
     async fn ready(&self) -> Result<(), Status> {
         self.gate().pass().await
+    }
+
+    async fn ready_for_sandbox(&self) -> Result<(), Status> {
+        self.gate().ready_for_sandbox().await
     }
 
     async fn network_error(&self) -> Option<String> {

@@ -68,12 +68,21 @@ impl Observer {
             containers.extend(self.container(item).await?);
         }
         if is_complete && self.deps.runtime.lists_are_complete() {
+            if self.is_forgotten(&sandboxes, &containers) {
+                return Err(tonic::Status::unavailable("the pod runs, but the container runtime does not know it"));
+            }
             add_removed(&mut self.newest, &mut containers, self.deps.clock.now());
         }
         containers.sort_by_key(|c| Reverse((c.restart_count, c.created_at)));
         self.dead.retain(|id, _| items.iter().any(|c| c.id == *id));
         self.sandboxes.retain(|id, _| listed.iter().any(|s| s.id == *id));
         Ok((sandboxes, containers))
+    }
+
+    /// Returns whether the pod has processes that a new runtime does not list. It must then neither start again nor lose its volumes.
+    fn is_forgotten(&self, sandboxes: &[Sandbox], containers: &[Container]) -> bool {
+        let is_known = sandboxes.iter().any(|s| s.ready) || containers.iter().any(|c| c.state != State::Exited);
+        !is_known && !self.deps.runtime.knows_all_pods() && self.deps.resources.has_processes(&self.uid)
     }
 
     async fn sandbox(&mut self, item: &cri::PodSandbox) -> Result<Sandbox, tonic::Status> {

@@ -48,7 +48,7 @@ impl Worker {
             Ok(isolation) => isolation,
             Err(error) => return Ok(self.no_sandbox(pod, &error.to_string())),
         };
-        if let Err(status) = self.wait(pod, deps.runtime.ready()).await? {
+        if let Err(status) = self.wait(pod, deps.runtime.ready_for_sandbox()).await? {
             return Ok(self.no_sandbox(pod, &describe(&status)));
         }
         if let Err(error) = deps.resources.create_cgroup(pod).await {

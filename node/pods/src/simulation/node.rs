@@ -109,6 +109,10 @@ impl Resources for World {
         self.release(uid, "cgroup");
     }
 
+    fn has_processes(&self, _: &str) -> bool {
+        unreachable!("the simulated runtime forgets no pod")
+    }
+
     fn memory_usage(&self, _: &Pod) -> Option<i64> {
         Some(1)
     }

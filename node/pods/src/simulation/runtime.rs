@@ -78,7 +78,15 @@ impl Runtime for World {
         true
     }
 
+    fn knows_all_pods(&self) -> bool {
+        true
+    }
+
     async fn ready(&self) -> Result<(), Status> {
+        Ok(())
+    }
+
+    async fn ready_for_sandbox(&self) -> Result<(), Status> {
         Ok(())
     }
 
