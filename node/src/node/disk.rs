@@ -1,6 +1,8 @@
-//! The node's health check `disk`, which checks that the data directory has free bytes and inodes, and that it and the disks of logs,
-//! images and local volumes can be written. While it fails, the DiskPressure condition is True, so the node takes no new pods. Only the
-//! eviction manager evicts any.
+//! The node's health check `disk`, which checks that the data directory has free bytes and inodes, and that it and the disks of logs
+//! and images can be written. While it fails, the DiskPressure condition is True, so the node takes no new pods. Only the eviction manager
+//! evicts any.
+//!
+//! It leaves a disk for local volumes alone: few pods need that one, and a write that stalls there would keep this process from ending.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -67,13 +69,12 @@ fn look(config: &AgentConfig, writes: bool) -> Option<(String, &'static str)> {
     if let Some(short) = shortage_at(&config.kubelet.eviction_hard, data) {
         return Some((format!("{short} in {}", data.display()), FIX));
     }
-    let volumes = config.local_storage_path.clone().unwrap_or_else(|| data.join("storage"));
-    let directories = [data, Path::new(LOG_ROOT), &data.join("containerd/root"), &volumes];
+    let directories = [data, Path::new(LOG_ROOT), &data.join("containerd/root")];
     directories.into_iter().filter(|_| writes).find_map(|directory| {
         let error = write_to(directory).err()?;
         let is_broken = matches!(Errno::from_io_error(&error), Some(Errno::ROFS | Errno::IO));
         let fix = if error.kind() == io::ErrorKind::StorageFull { FIX } else { WRITE_FIX };
-        // Pods run beside a full disk for logs or volumes, and nothing would ever free it.
+        // Pods run beside a full disk for logs, and nothing would ever free it.
         (is_broken || directory == data).then(|| (format!("cannot write to {}: {error}", directory.display()), fix))
     })
 }
@@ -85,7 +86,7 @@ async fn report(check: &Check, data_dir: &Path, round: impl Future<Output = Opti
         Ok(problem) => problem,
         Err(_) => {
             let cause = format!(
-                "the disk of {}, or of the logs, images or local volumes, has not responded for {STALL_TIMEOUT:?}",
+                "the disk of {}, or of the logs or images, has not responded for {STALL_TIMEOUT:?}",
                 data_dir.display()
             );
             check.fail_with_fix(cause, WRITE_FIX);

@@ -1,5 +1,6 @@
 //! Reports the node's capacity for local volumes in an annotation on its own Node object. The leading master creates CSIStorageCapacity
-//! objects from that annotation, so nodes need no permissions beyond a kubelet's.
+//! objects from that annotation, so nodes need no permissions beyond a kubelet's. A disk that has turned read-only has no capacity, and
+//! fails the check `volume-disk`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use k8s_openapi::api::core::v1::Node as NodeObject;
 use kube::api::{Api, Patch, PatchParams};
 use node_core::api::message;
 use node_core::config::AgentConfig;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,8 +51,8 @@ pub struct Dependencies {
 
 /// The capacity and the lists of volumes that the node reports in its annotations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct CapacityReport {
-    capacity: u64,
+pub(super) struct CapacityReport {
+    pub(super) capacity: u64,
     unused: String,
     used: String,
     kept: String,
@@ -66,10 +68,13 @@ pub async fn publish_capacity(
     let volumes = deps.local_volumes.clone();
     let nodes: Api<NodeObject> = Api::all(deps.client.clone());
     let mut own = deps.node.subscribe();
+    let check =
+        deps.config.health.check("volume-disk", "see `dmesg` for errors of that disk, and repair or replace it");
     let work = async {
         loop {
             let reported = CapacityReport::read(deps.node.borrow().metadata.annotations.as_ref());
-            let (now, bytes) = volumes.report().await;
+            let (now, bytes, problems) = volumes.report().await;
+            check.record_causes(problems);
             reserved.send_if_modified(|known| std::mem::replace(known, bytes) != bytes);
             if now.is_significant(reported.as_ref()) {
                 let unused = Some(&now.unused).filter(|names| !names.is_empty());
@@ -98,17 +103,24 @@ pub async fn publish_capacity(
 }
 
 impl LocalVolumes {
-    async fn report(&self) -> (CapacityReport, u64) {
+    /// Returns the report, the bytes that volumes take from the pods' ephemeral storage, and what is wrong with their disks.
+    pub(super) async fn report(&self) -> (CapacityReport, u64, Vec<String>) {
         let all = self.clone();
         let report = tokio::task::spawn_blocking(move || {
             let reserved = all.nodes().map(Node::reserved_on_node_fs).sum();
-            (all.current.report(&all.earlier), reserved)
+            let roots = all.nodes().filter(|node| node.is_read_only()).map(|node| node.folders.root().display());
+            let problems = roots.map(|root| format!("the disk of the local volumes in {root} is read-only")).collect();
+            (all.current.report(&all.earlier), reserved, problems)
         });
         report.await.unwrap_or_default()
     }
 }
 
 impl Node {
+    fn is_read_only(&self) -> bool {
+        statvfs(self.folders.root()).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::RDONLY))
+    }
+
     fn report(&self, earlier: &[std::sync::Arc<Node>]) -> CapacityReport {
         let mut all = self.folders.all();
         all.extend(earlier.iter().flat_map(|node| node.folders.all()));
@@ -123,7 +135,7 @@ impl Node {
         });
         CapacityReport {
             kept: kept.collect::<Vec<_>>().join(","),
-            capacity: self.disk().map_or(0, |disk| self.keep.capacity(disk)),
+            capacity: self.disk().ok().filter(|_| !self.is_read_only()).map_or(0, |disk| self.keep.capacity(disk)),
             unused: unused.join(","),
             used: used.join(","),
         }

@@ -343,3 +343,17 @@ async fn blocks_that_a_sparse_image_lacks_are_not_given_to_another_volume() {
     assert_eq!(error.code(), Code::ResourceExhausted);
     fixture.volumes.expand("a", 2 * MIB).await.expect("its own blocks do not count twice");
 }
+
+#[tokio::test]
+async fn disk_has_no_capacity_and_is_reported_while_it_is_read_only() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let disk = deleted::small_disk(&fixture);
+    let volumes = open(&disk);
+    for (options, is_usable) in [("remount,ro", false), ("remount,rw", true)] {
+        crate::exec::run("mount", &["-o", options, disk.to_str().expect("text")]).expect("remounted");
+        let (report, _, problems) = volumes.report().await;
+        assert_eq!((report.capacity > 0, problems.is_empty()), (is_usable, is_usable), "{problems:?}");
+    }
+}

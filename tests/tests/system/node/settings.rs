@@ -1,10 +1,11 @@
 //! Tests that a node's settings from flags and from a KubeletConfiguration take effect, and that they can be changed. Needs root.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::{Cluster, Kubectl, contains, eventually};
+use tests::{Cluster, Kubectl, contains, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
@@ -119,4 +120,25 @@ fn node_settings_take_effect_and_volumes_keep_their_data_when_the_storage_path_c
     let volume = kubectl.run("get pvc old -o jsonpath={.spec.volumeName}")?;
     assert!(disk.join(volume).exists());
     Ok(())
+}
+
+#[test]
+fn read_only_disk_of_volumes_is_reported_and_loses_its_capacity_but_sets_no_disk_pressure() -> Result<()> {
+    let disk = tempfile::tempdir()?;
+    let mount = |options| run(Command::new("mount").args(["-t", "tmpfs", "-o", options, "disk"]).arg(disk.path()), "");
+    mount("size=1G")?.ok()?;
+    let cluster = Cluster::with_node_and(&[&format!("--default-local-storage-path={}", disk.path().display())])?;
+    let kubectl = cluster.kubectl()?;
+    let room = |node: &Value| node["metadata"]["annotations"]["local.xebec.io/room"].as_str().map(|bytes| bytes != "0");
+    eventually("the node has capacity", TIMEOUT, || {
+        ensure!(room(&node(&kubectl)?) == Some(true));
+        Ok(())
+    })?;
+    mount("remount,ro")?.ok()?;
+    eventually("the node reports the disk", TIMEOUT, || {
+        let node = node(&kubectl)?;
+        ensure!(room(&node) == Some(false));
+        contains(&node["status"]["conditions"].to_string(), "volume-disk")
+    })?;
+    kubectl.run("wait --for=condition=DiskPressure=False node/node-1 --timeout=0s").map(drop)
 }

@@ -27,7 +27,7 @@ fn raw(handle: &str, mib: u64) -> VolumeRequest {
 }
 
 /// Creates a file system of 64 MiB for a test, and returns its path.
-fn small_disk(fixture: &Fixture) -> PathBuf {
+pub(super) fn small_disk(fixture: &Fixture) -> PathBuf {
     let disk = fixture.location("disk");
     let path = disk.to_str().unwrap();
     crate::exec::run("mount", &["-t", "tmpfs", "-o", "size=64M", "disk", path]).unwrap();
