@@ -80,6 +80,12 @@ enum AttemptError {
     NotFound,
     #[error("the other nodes cannot provide this image")]
     NotShared,
+    #[error("no other node has imported this tag from its folder `agent/images`")]
+    NotImported,
+    #[error(
+        "other nodes are not asked for the tag `latest`, for one that this node has, or with the pull policy Always"
+    )]
+    NotAsked,
     #[error("{}", describe(.0))]
     Runtime(tonic::Status),
 }
@@ -265,7 +271,7 @@ impl Pull<'_> {
             candidates.push(None);
         }
         let mut errors = Vec::from_iter(failed_providers.into_iter().map(AttemptError::Provider));
-        let mut is_outage = false;
+        let mut may_resolve = false;
         let turn = match self.peers {
             Some(peers) => Some(peers.sharing().turn(image).read_owned().await),
             None => None,
@@ -275,9 +281,10 @@ impl Pull<'_> {
             let reference = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
                 Ok(reference) => reference,
                 Err(status) => {
-                    is_outage = fallback.is_some() && Fallback::is_outage(&status);
+                    may_resolve = Fallback::may_resolve_after(&status);
+                    let is_hopeless = fallback.is_some() && Fallback::is_unreachable(&status);
                     errors.push(AttemptError::Runtime(status));
-                    if is_outage { break } else { continue }
+                    if is_hopeless { break } else { continue }
                 }
             };
             match self.cri.image_status(&reference).await {
@@ -295,13 +302,17 @@ impl Pull<'_> {
             }
         }
         drop(turn);
-        if let Some(fallback) = fallback.filter(|fallback| is_outage || fallback.has_digest()) {
+        if may_resolve && fallback.is_none() && self.peers.is_some_and(|peers| peers.sharing().covers(image)) {
+            errors.push(AttemptError::NotAsked);
+        }
+        if let Some(fallback) = fallback.filter(|fallback| may_resolve || fallback.has_digest()) {
             match fallback.pull(self.cri, self.records, self.sandbox.clone()).await {
                 Ok(Some(found)) => {
                     intent.pulled(&found, None);
                     return Ok(found);
                 }
-                Ok(None) => errors.push(AttemptError::NotShared),
+                Ok(None) if fallback.has_digest() => errors.push(AttemptError::NotShared),
+                Ok(None) => errors.push(AttemptError::NotImported),
                 Err(status) => errors.push(AttemptError::Runtime(status)),
             }
         }

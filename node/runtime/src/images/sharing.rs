@@ -67,7 +67,7 @@ impl Wanted {
 pub enum Search {
     /// The registry can provide it too.
     Few,
-    /// The registry is unreachable.
+    /// The registry cannot provide it.
     All,
 }
 
@@ -93,6 +93,11 @@ impl Sharing {
             fallbacks: Mutex::default(),
             turns: Mutex::default(),
         })
+    }
+
+    /// Returns whether the registry of `image` is a shared one.
+    pub(super) fn covers(&self, image: &str) -> bool {
+        full_name(image).split_once('/').is_some_and(|(registry, _)| self.mirror.is_shared(registry))
     }
 
     /// Returns the lock of the repository of `image`.

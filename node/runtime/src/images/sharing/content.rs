@@ -71,7 +71,8 @@ impl Descriptor {
 }
 
 impl Sharing {
-    /// Returns the content if it belongs to an image of the wanted repository that every pod on this node may use.
+    /// Returns the content if it belongs to an image of the wanted repository that every pod on this node may use. Only an
+    /// imported image answers for a tag, because a copy may be outdated.
     pub async fn find(&self, wanted: &Wanted, cri: &Cri, records: &PullRecords) -> Result<Option<Content>, Status> {
         if !self.mirror.is_shared(&wanted.registry) {
             return Ok(None);
@@ -80,7 +81,7 @@ impl Sharing {
         let mut images = Api::new(cri).images().await?;
         images.retain(|image| match wanted.digest() {
             Some(_) => repository(&image.name) == name,
-            None => image.name == format!("{name}:{}", wanted.reference),
+            None => is_imported(image) && image.name == format!("{name}:{}", wanted.reference),
         });
         for image in images {
             let (Some(target), Some(found)) = (image.target.clone(), cri.image_status(&image.name).await?) else {

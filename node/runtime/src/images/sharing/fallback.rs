@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_cri::v1::{Image, PodSandboxConfig};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{Sharing, Wanted};
 use crate::containerd::Api;
@@ -14,6 +14,9 @@ use crate::images::pull::PullRecords;
 
 /// The words with which containerd reports that a registry gave no HTTP response.
 const NO_RESPONSE: &str = "failed to do request";
+/// How containerd quotes the responses of a registry that is down or overloaded. Each server has its own words after the number, and no
+/// image's name has a space.
+const OUTAGES: [&str; 4] = [": 429 ", ": 502 ", ": 503 ", ": 504 "];
 /// How long a fallback waits for the other pulls of its repository, which delays those that come later. A pull that is about to fail
 /// because packets are dropped can last two minutes.
 const TURN_TIMEOUT: Duration = Duration::from_secs(180);
@@ -63,10 +66,17 @@ impl<'a> Fallback<'a> {
         Some(Self { peers, wanted })
     }
 
-    /// Returns whether a pull has failed because the registry is unreachable. containerd decides that, since only it knows the mirrors and
-    /// proxies on the way.
-    pub(in crate::images) fn is_outage(error: &Status) -> bool {
+    /// Returns whether a pull has failed because the registry is unreachable, so that other credentials cannot help. containerd decides
+    /// that, since only it knows the mirrors and proxies on the way.
+    pub(in crate::images) fn is_unreachable(error: &Status) -> bool {
         error.message().contains(NO_RESPONSE)
+    }
+
+    /// Returns whether the other nodes may say what a tag stands for after this error. They may if the registry is down or lacks the tag,
+    /// but not if it has refused the pod.
+    pub(in crate::images) fn may_resolve_after(error: &Status) -> bool {
+        let is_down = OUTAGES.iter().any(|status| error.message().contains(status));
+        Self::is_unreachable(error) || is_down || error.code() == Code::NotFound
     }
 
     /// Returns whether the image is named by its content, so that no peer has to be trusted.
@@ -121,5 +131,20 @@ mod tests {
         ] {
             assert_eq!(manifest_of(image).map(|wanted| wanted.path_and_query()), expected, "{image}");
         }
+    }
+
+    #[test]
+    fn peers_resolve_a_tag_if_its_registry_is_down_or_lacks_it_but_not_if_that_refuses() {
+        for (cause, expected) in [
+            ("failed to do request: Head \"https://r/v2/a/manifests/503\": connection refused", true),
+            ("pulling from host r failed with status code [manifests 503]: 429 Too Many Requests", true),
+            ("unexpected status from HEAD request to https://r/v2/a/manifests/503: 504 Gateway Time-out", true),
+            ("unexpected status from HEAD request to https://r/v2/a/manifests/503: 401 Unauthorized", false),
+            ("pulling from host r failed with status code [manifests 503]: 403 Forbidden", false),
+        ] {
+            let error = Status::unknown(format!("failed to resolve reference \"r/a:503\": {cause}"));
+            assert_eq!(Fallback::may_resolve_after(&error), expected, "{cause}");
+        }
+        assert!(Fallback::may_resolve_after(&Status::not_found("r/a:1: not found")));
     }
 }

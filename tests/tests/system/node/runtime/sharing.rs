@@ -57,16 +57,20 @@ impl Site {
         run(command.args(arguments.split_whitespace()), "")?.ok()
     }
 
-    /// Imports a new image on these nodes, and returns the digest of its layer.
-    fn import(&self, image: &str, bytes: usize, nodes: &[usize]) -> Result<String> {
+    /// Writes the archive of a new image, and returns the digest of its layer.
+    fn build(&self, image: &str, bytes: usize) -> Result<String> {
         let architecture = self.kubectl.run("get node n0 -o jsonpath={.status.nodeInfo.architecture}")?;
         let mut shell = std::process::Command::new("sh");
         shell.args(["-ec", MAKE_IMAGE, image, &bytes.to_string(), &architecture]).current_dir(&self.folder);
-        let layer = run(&mut shell, "")?.ok()?.trim().to_owned();
-        for node in nodes {
-            self.ctr(*node, &format!("images import {}", self.folder.path().join("image.tar").display()))?;
-        }
-        Ok(layer)
+        Ok(run(&mut shell, "")?.ok()?.trim().to_owned())
+    }
+
+    /// Puts the last archive, which has `image`, into the node's folder, and waits for its import.
+    fn import(&self, image: &str, node: usize) -> Result<()> {
+        let name = format!("agent/images/{}.tar", image.replace(['/', ':'], "-"));
+        fs::copy(self.folder.path().join("image.tar"), self.nodes[node].data_dir().join(name))?;
+        let is_imported = |line: &str| line.contains(image) && line.contains("xebec.io/imported");
+        until("the image is imported", || self.ctr(node, "images list"), |all| all.lines().any(is_imported))
     }
 
     fn content(&self, node: usize) -> PathBuf {
@@ -100,14 +104,15 @@ fn image_that_was_imported_on_one_node_runs_on_all_and_outlives_the_death_of_its
     running(&site.kubectl, "spelled")?;
     only_nodes_get_shared_images(&site)?;
 
-    site.import("app:latest", 1000, &[1])?;
-    site.import("quay.io/unlisted:1", 1000, &[1])?;
-    for image in ["app:latest", "quay.io/unlisted:1"] {
-        site.has_event(&site.create(2, image)?, "Failed to pull")?;
+    for (image, event) in [("app:latest", "not asked for the tag `latest`"), ("quay.io/unlisted:1", "Failed to pull")] {
+        site.build(image, 1000)?;
+        site.import(image, 1)?;
+        site.has_event(&site.create(2, image)?, event)?;
     }
 
     // The second holder gets the image once the first one has begun to send it, which would take minutes.
-    site.import("large:1", 16 << 20, &[1])?;
+    site.build("large:1", 16 << 20)?;
+    site.import("large:1", 1)?;
     let slow = "qdisc add dev eth0 root tbf rate 1mbit burst 64kb latency 100ms";
     run(site.nodes[1].host.command("tc").args(slow.split(' ')), "")?.ok()?;
     let pod = site.create(3, "large:1")?;
@@ -116,7 +121,7 @@ fn image_that_was_imported_on_one_node_runs_on_all_and_outlives_the_death_of_its
         let has_begun = |data: PathBuf| data.metadata().is_ok_and(|data| data.len() > 100_000);
         ingests.find(|ingest| has_begun(ingest.path().join("data"))).context("no layer")
     })?;
-    site.ctr(2, &format!("images import {}", site.folder.path().join("image.tar").display()))?;
+    site.import("large:1", 2)?;
     site.nodes[1].kill()?;
     site.has_event(&pod, "Successfully pulled")
 }
@@ -131,6 +136,10 @@ fn only_nodes_get_shared_images(site: &Site) -> Result<()> {
         let status = Curl::on(&site.nodes[1].host, &url).insecure().args(flags).code()?;
         ensure!(status == expected, "{certificate:?}: {status}");
     }
+    // The second node has only a copy, which may be outdated.
+    let of_copy = format!("https://{}:10250/registry/{MANIFEST}", site.nodes[1].host.address);
+    let of_third = site.nodes[2].data_dir().join("agent/pki/client.pem");
+    ensure!(Curl::on(&site.nodes[2].host, of_copy).insecure().args([Path::new("--cert"), &of_third]).code()? == 404);
     // This is all that a pod on the host's network can reach of its own node's mirror.
     let hosts = fs::read_to_string(site.nodes[1].data_dir().join("agent/containerd/certs.d/docker.io/hosts.toml"))?;
     let mirror = hosts.split('"').find(|text| text.starts_with("https://127.0.0.1:")).context("no mirror")?;
@@ -151,7 +160,8 @@ fn nodes_fetch_a_layer_from_the_registry_once_and_get_past_peers_that_hang_or_se
     let registry = Process::start(serve.arg("serve").arg(at.join("registry.yaml")), &at.join("registry.log"))?;
     let publish = |name: &str| {
         let image = format!("{}/{name}:1", site.registry);
-        let layer = site.import(&image, 1 << 20, &[0])?;
+        let layer = site.build(&image, 1 << 20)?;
+        site.ctr(0, &format!("images import {}", at.join("image.tar").display()))?;
         eventually("the image is pushed", WAIT_TIMEOUT, || site.ctr(0, &format!("images push --plain-http {image}")))?;
         until(
             "the image is gone",
@@ -183,6 +193,11 @@ fn nodes_fetch_a_layer_from_the_registry_once_and_get_past_peers_that_hang_or_se
     (0..5).try_for_each(|node| site.pull(node, &image))?;
     fetched(&layer, 1)?;
 
+    let unpublished = format!("{}/unpublished:1", site.registry);
+    site.build(&unpublished, 1000)?;
+    site.import(&unpublished, 4)?;
+    site.pull(3, &unpublished)?;
+
     let (private, _) = publish("private")?;
     image_of_a_secret_is_not_served(&site, &private)?;
 
@@ -211,8 +226,10 @@ fn image_of_a_secret_is_not_served(site: &Site, image: &str) -> Result<()> {
     site.kubectl.run(&format!("create secret docker-registry login {login}"))?;
     create_pod(&site.kubectl, "holder", image, json!({"nodeName": "n0", "imagePullSecrets": [{"name": "login"}]}))?;
     site.has_event("holder", "Successfully pulled")?;
-    let url =
-        format!("https://{}:10250/registry/v2/private/manifests/1?ns={}", site.nodes[0].host.address, site.registry);
+    let names = site.ctr(0, "images list --quiet")?;
+    let (_, digest) = names.lines().find_map(|name| name.split_once("/private@")).context("no digest")?;
+    let (node, registry) = (site.nodes[0].host.address, &site.registry);
+    let url = format!("https://{node}:10250/registry/v2/private/manifests/{digest}?ns={registry}");
     let of_node = site.nodes[1].data_dir().join("agent/pki/client.pem");
     let status = Curl::on(&site.nodes[1].host, url).insecure().args([Path::new("--cert"), &of_node]).code()?;
     ensure!(status == 404, "{status}");
