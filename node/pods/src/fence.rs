@@ -23,7 +23,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::{sleep, timeout};
 
 pub use process::run;
-pub use softdog::Unusable;
+pub use softdog::{Unusable, check as check_softdog};
 
 /// The subcommand with which the agent starts its own binary, with `--agent-dir`. The binary must dispatch it to [`run`].
 pub const COMMAND: &str = "fence-watchdog";

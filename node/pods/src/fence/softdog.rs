@@ -3,13 +3,16 @@
 //! Tests must never reset their machine. If `XEBEC_WATCHDOG_STAND_IN` names a directory, a file in it takes the device's place, and gets the
 //! same bytes.
 
+use std::ffi::c_int;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 
 use node_io::{program_path, same_file};
+use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use self_fence::{Feeding, WATCHDOG_TIMEOUT};
-use tokio::process::Command;
 
 const STAND_IN: &str = "XEBEC_WATCHDOG_STAND_IN";
 const DEVICES: &str = "/sys/class/watchdog";
@@ -17,6 +20,8 @@ const IDENTITY: &str = "Software Watchdog";
 const FEED: &[u8] = b".";
 /// The byte after which closing the device stops the watchdog. Any other close feeds it once more.
 const MAGIC_CLOSE: &[u8] = b"V";
+/// `WDIOC_SETTIMEOUT` of `linux/watchdog.h`.
+const SET_TIMEOUT: Opcode = opcode::read_write::<c_int>(b'W', 6);
 
 /// Why this node cannot use softdog.
 #[derive(Debug, thiserror::Error)]
@@ -88,12 +93,7 @@ pub(super) async fn load(agent_dir: &Path) -> Result<PathBuf, Unusable> {
         return Err(Unusable::Contained);
     }
     if matches!(find(), Err(Unusable::Unlisted)) {
-        let mut modprobe = Command::new("modprobe");
-        let output =
-            modprobe.env("PATH", program_path()).arg("softdog").args(options()).output().await.map_err(failed)?;
-        if !output.status.success() {
-            return Err(Unusable::Module(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
-        }
+        succeeded(tokio::process::Command::from(modprobe()).output().await)?;
     }
     find().map(|(_, device)| device)
 }
@@ -105,6 +105,46 @@ pub(super) fn stop(agent_dir: &Path) {
         // It fails if somebody else holds the device.
         let _ = Device::new(path).apply(Feeding::Close);
     }
+}
+
+/// Returns why softdog cannot be loaded, without loading it.
+pub fn check() -> Result<(), Unusable> {
+    if std::env::var_os(STAND_IN).is_some() {
+        return Ok(());
+    }
+    if !owns_machine() {
+        return Err(Unusable::Contained);
+    }
+    match find() {
+        Err(Unusable::Unlisted) => succeeded(modprobe().arg("--dry-run").output()),
+        found => found.map(drop),
+    }
+}
+
+fn modprobe() -> Command {
+    let mut modprobe = Command::new("modprobe");
+    modprobe.env("PATH", program_path()).arg("softdog").args(options());
+    modprobe
+}
+
+fn succeeded(modprobe: io::Result<Output>) -> Result<(), Unusable> {
+    match modprobe {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(Unusable::Module(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+        Err(error) => Err(Unusable::Module(error.to_string())),
+    }
+}
+
+/// Sets the timeout of an open device. A stand-in has none.
+fn set_timeout(device: &File) -> io::Result<()> {
+    if !device.metadata()?.file_type().is_char_device() {
+        return Ok(());
+    }
+    let mut seconds = c_int::try_from(WATCHDOG_TIMEOUT.as_secs()).expect("it is a few seconds");
+    #[expect(unsafe_code, reason = "no crate wraps the calls of a watchdog")]
+    // SAFETY: this request reads and writes one `int`, which outlives the call.
+    let outcome = unsafe { ioctl(device, Updater::<SET_TIMEOUT, c_int>::new(&mut seconds)) };
+    Ok(outcome?)
 }
 
 /// The watchdog's device.
@@ -126,7 +166,12 @@ impl Device {
 
     pub(super) fn apply(&mut self, feeding: Feeding) -> io::Result<()> {
         match feeding {
-            Feeding::Feed => self.write(FEED),
+            Feeding::Feed if self.is_open() => self.write(FEED),
+            Feeding::Feed => {
+                self.write(FEED)?;
+                // Another program may have changed the timeout while the device was closed.
+                self.file.iter().try_for_each(set_timeout)
+            }
             Feeding::Close if !self.is_stopped => {
                 self.write(MAGIC_CLOSE)?;
                 (self.file, self.is_stopped) = (None, true);
@@ -148,5 +193,23 @@ impl Device {
             }
         };
         file.write_all(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_is_set_whenever_the_device_is_opened_for_feeding() {
+        assert_eq!(SET_TIMEOUT, 0xc004_5706);
+        // This device takes every byte and refuses every request, so an error shows that one was made.
+        let mut device = Device::new("/dev/null".into());
+        for _ in 0..2 {
+            assert_eq!(device.apply(Feeding::Feed).unwrap_err().raw_os_error(), Some(libc::ENOTTY));
+            assert!(device.is_open(), "a close without the magic byte would leave the watchdog running");
+            device.apply(Feeding::Feed).unwrap();
+            device.apply(Feeding::Close).unwrap();
+        }
     }
 }
