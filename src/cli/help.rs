@@ -84,7 +84,7 @@ xebec history deployment/web
 xebec undo namespace/shop
 xebec undo --change 4711 --yes
 xebec undo --since 10m --user kubernetes-admin -n shop
-xebec ui --port 8001 --no-browser
+xebec ui --port 8001
 xebec report --namespace shop
 xebec explain-connection shop/web shop/db --port 5432
 xebec halt --data-dir /srv/xebec

@@ -14,8 +14,8 @@ pub struct UiArgs {
     /// Port on 127.0.0.1; 0 chooses a free one.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub port: u16,
-    /// Only print the link.
-    #[arg(long)]
+    /// Accepted for scripts: no browser is started in any case.
+    #[arg(long, hide = true)]
     pub no_browser: bool,
 }
 

@@ -1,8 +1,9 @@
-//! The command `xebec ui`, which serves the web UI on the loopback address and opens it in a browser.
+//! The command `xebec ui`, which serves the web UI on the loopback address.
+//!
+//! It starts no browser, because every user of the machine could read the link in that process's arguments.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
-use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub async fn run(args: UiArgs) -> Result<()> {
     let on_token = move |token: &str| {
         let link = format!("http://127.0.0.1:{port}/#token={token}");
         if is_first.swap(false, Ordering::Relaxed) {
-            announce(&link, port, args.no_browser);
+            announce(&link, port);
         } else {
             // Whoever read the first link may have closed the pipe.
             let _ = writeln!(std::io::stdout(), "The link was used. For another browser: {link}");
@@ -53,17 +54,8 @@ pub async fn run(args: UiArgs) -> Result<()> {
     }
 }
 
-fn announce(link: &str, port: u16, no_browser: bool) {
-    let is_set = |name: &str| std::env::var_os(name).is_some();
+fn announce(link: &str, port: u16) {
     println!("{link}");
-    eprintln!("The link works once. Ctrl-C stops the page.");
-    if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") {
-        let mut open = tokio::process::Command::new("xdg-open");
-        open.arg(link).process_group(0).stdout(Stdio::null()).stderr(Stdio::null());
-        if !no_browser && let Err(error) = open.spawn() {
-            eprintln!("warning: cannot start a browser with xdg-open: {error}");
-        }
-    } else {
-        eprintln!("From another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} THIS-MACHINE");
-    }
+    eprintln!("Open this link in a browser. It works once. Ctrl-C stops the page.");
+    eprintln!("From another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} THIS-MACHINE");
 }

@@ -200,7 +200,6 @@ impl Status {
             problems.add_all("API", &api_problems);
         }
         if let Some(nodes) = &self.nodes {
-            masters::add_retired(self.masters.as_deref().unwrap_or_default(), nodes, problems);
             self.notes.extend(probes::note(nodes));
             nodes::add_problems(nodes, |name| local.has_problems_of_node(name), problems);
             self.notes.extend(nodes::notes(nodes));

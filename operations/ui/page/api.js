@@ -13,11 +13,13 @@ export const SILENT = new Error("no response");
 
 /** "connecting", "open", "offline" or "locked". */
 export let connection = "connecting";
+export let wasLinkRefused = false;
 /** When the rows were last known to be current, by the wall clock and the monotonic one, and why they no longer are. */
 export const confirmed = { at: null, tick: -Infinity, why: "" };
 
 // The monotonic clock may stand still while the machine sleeps, and the other may be set back.
-export const isLive = () => connection === "open" && Math.max(Date.now() - confirmed.at, performance.now() - confirmed.tick) < LIVE_MS;
+const ageMs = () => Math.max(Date.now() - confirmed.at, performance.now() - confirmed.tick);
+export const isLive = () => connection === "open" && !confirmed.why && ageMs() < LIVE_MS;
 
 let kinds = new Map();
 const sorted = new Map();
@@ -45,6 +47,7 @@ export async function logIn() {
   if (!token) return;
   history.replaceState(null, "", "#/");
   const response = await fetch("session", { method: "POST", headers: bearer(token) });
+  wasLinkRefused = !response.ok;
   if (response.ok) localStorage.session = await response.text();
 }
 

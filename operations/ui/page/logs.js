@@ -5,18 +5,20 @@ import { SILENT, stream } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { card } from "./widgets.js";
 
-// As many as each stream begins with.
-const MAX_LINES = 500;
+// As many are kept as each stream begins with. Those that are not shown prove that the log is cut.
+const [KEPT_LINES, SHOWN_LINES] = [510, 500];
 const MAX_CHARACTERS = 60_000;
 const [BATCH_MS, RETRY_MS] = [100, 2000];
 // deno-lint-ignore no-control-regex
 const COLOURS = /\x1b\[[\d;]*[A-Za-z]/g;
 const TIMESTAMPS = /^\d{4}-\d\d-\d\dT\S+ /gm;
 const GAP = "[Lines may be missing here.]";
+const CUT = "Earlier lines are left out. “kubectl logs” shows them.";
 
 let choice, log;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const shorten = (line) => (line.length > MAX_CHARACTERS ? `${line.slice(0, MAX_CHARACTERS)} [The rest of this line is left out.]` : line);
 
 export function closeLogs() {
   log?.abort.abort();
@@ -28,7 +30,7 @@ async function receive(own, query) {
   const known = new Set(own.lines);
   let [isFirst, isJoined] = [true, known.size === 0];
   for await (const { lines, rest } of stream(`logs?${query}`, own.abort.signal)) {
-    for (const line of lines.map((line) => line.slice(0, MAX_CHARACTERS))) {
+    for (const line of lines.map(shorten)) {
       // The stream may begin in the middle of a long line that is already shown.
       const isFragment = isFirst && !isJoined && line < own.lines.at(-1);
       if (known.has(line)) isJoined = true;
@@ -39,9 +41,9 @@ async function receive(own, query) {
       isFirst = false;
     }
     // A last line without a newline is shown too, unless it is only the start of a known one.
-    const start = rest.slice(0, MAX_CHARACTERS);
+    const start = shorten(rest);
     if (rest || lines.length) own.rest = own.lines.some((line) => line.startsWith(start)) ? "" : start;
-    own.lines = own.lines.slice(-MAX_LINES);
+    own.lines = own.lines.slice(-KEPT_LINES);
     [own.note, own.isOpen] = ["", true];
     redraw();
     await sleep(BATCH_MS);
@@ -68,6 +70,15 @@ async function read(own, query, isComplete) {
   redraw();
 }
 
+/** The text of the last whole lines that fit, and whether there are more. */
+function tail({ lines, rest }) {
+  const all = rest ? [...lines, rest] : lines;
+  const shown = all.slice(-SHOWN_LINES).map((line) => line.replace(TIMESTAMPS, ""));
+  let size = shown.reduce((total, line) => total + line.length, 0);
+  while (size > MAX_CHARACTERS && shown.length > 1) size -= shown.shift().length;
+  return { text: shown.join("\n").replace(COLOURS, ""), isCut: shown.length < all.length };
+}
+
 export function logs(pod) {
   if (choice?.pod !== pod.name || choice.namespace !== pod.namespace) {
     choice = { namespace: pod.namespace, pod: pod.name, container: pod.failing ?? pod.containers[0], previous: false };
@@ -81,8 +92,10 @@ export function logs(pod) {
     log = { id, lines: [], rest: "", isDue: true, abort: new AbortController() };
   }
   // Only drawing opens a stream, so none is opened for a pod that is gone.
-  if (log.isDue) read(log, query, choice.previous || !run?.isRunning);
-  if (!log.isPaused) log.text = [...log.lines, log.rest].join("\n").replace(TIMESTAMPS, "").slice(-MAX_CHARACTERS).replace(COLOURS, "");
+  if (choice.previous && !run?.hasPrevious) log.note = "This container has no previous run.";
+  else if (log.isDue) read(log, query, choice.previous || !run?.isRunning);
+  if (!log.isPaused) Object.assign(log, tail(log));
+  const note = log.note || (!log.text && (log.note === "" ? "Nothing has been logged yet." : "Loading…"));
   const choose = (change) => {
     Object.assign(choice, change);
     redraw();
@@ -97,6 +110,6 @@ export function logs(pod) {
     h("select", { "aria-label": "Container", value: choice.container, onchange }, pod.containers.map((name) => h("option", name))),
     h("button", { "aria-pressed": choice.previous, onclick: () => choose({ previous: !choice.previous }) }, "Previous run"),
   );
-  const text = h("div.log", { tabindex: 0, role: "region", "aria-label": "Log", onscroll }, h("pre", log.text, h("em", log.note)));
-  return card(log.isPaused ? "Log, paused" : "Log", controls, text);
+  const text = h("div.log", { tabindex: 0, role: "region", "aria-label": "Log", onscroll }, h("pre", log.text, h("em", note)));
+  return card(log.isPaused ? "Log, paused" : "Log", controls, h("p.empty", log.isCut && CUT), text);
 }

@@ -5,7 +5,7 @@ import { h, onRedraw, patch, redraw } from "./dom.js";
 import { closeLogs } from "./logs.js";
 import { pages } from "./tables.js";
 import { closeTimeline, historyPage } from "./timeline.js";
-import { attention, details, filter, list, locked, overview, rowsOf } from "./views.js";
+import { attention, details, list, locked, overview, restoreFilter, rowsOf } from "./views.js";
 import { empty, icon, needsAttention, number } from "./widgets.js";
 
 // Path, title, kinds and icon. The keys 1 to 9 open them.
@@ -83,7 +83,7 @@ addEventListener("hashchange", () => {
   closeLogs();
   closeTimeline();
   pages.clear();
-  filter.text = history.state?.text ?? "";
+  restoreFilter();
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
   redraw();
@@ -99,6 +99,7 @@ addEventListener("keydown", (event) => {
 });
 
 root.style.colorScheme = localStorage.theme ?? "";
+restoreFilter();
 redraw();
 // “Live” ends also while nothing arrives.
 setInterval(redraw, 1000);

@@ -4,20 +4,22 @@ import { compare } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { age, badge, bytes, empty, lines, link, meter, number } from "./widgets.js";
 
-const PAGE_ROWS = 40;
+const [PAGE_ROWS, CELL_LINES] = [40, 4];
 
 const why = (row) => row.why && h("p.why", row.why);
+const few = (texts) => (texts.length > CELL_LINES ? [...texts.slice(0, CELL_LINES - 1), `and ${texts.length - CELL_LINES + 1} more`] : texts);
 
 const text = (heading, field) => ({ heading, cell: (row) => row[field] });
 const name = (heading, field) => ({ heading, cell: (row) => lines([row[field]]), order: (row) => row[field] });
-const texts = (heading, field) => ({ heading, cell: (row) => lines(row[field]), order: (row) => row[field][0] });
+const texts = (heading, field) => ({ heading, cell: (row) => lines(few(row[field])), whole: (row) => lines(row[field]), order: (row) => row[field][0] });
 const size = (heading) => ({ heading, cell: (row) => bytes(row.bytes), order: (row) => row.bytes });
 const time = (heading, field, suffix) => ({ heading, cell: (row) => age(row[field], suffix), order: (row) => -Date.parse(row[field]) || 0 });
 const status = (heading) => ({ heading, cell: badge, order: (row) => row.rank + row.status });
 const load = (heading, used, total) => ({ heading, cell: (row) => meter(heading, row[used], row[total]), order: (row) => row[used] / row[total] || 0 });
 const onPhone = (column) => ({ ...column, isOnPhone: true });
 
-// A column is sorted by its `order`, or else by its cell. A phone shows the first two columns, and those that ask for it.
+// A column is sorted by its `order`, or else by its cell. A phone shows the first two columns, and those that ask for it. An object's own
+// page shows the `whole` of a cell.
 const NAME = { heading: "Name", cell: (row) => [link(row.key), why(row)], order: (row) => row.name };
 const STATUS = status("Status");
 const NAMESPACE = onPhone(name("Namespace", "namespace"));

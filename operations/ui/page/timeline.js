@@ -18,6 +18,8 @@ const RESOURCES = {
   PersistentVolume: "persistentvolumes",
   PersistentVolumeClaim: "persistentvolumeclaims",
   Pod: "pods",
+  ReplicaSet: "replicasets.apps",
+  ReplicationController: "replicationcontrollers",
   Service: "services",
   StatefulSet: "statefulsets.apps",
 };

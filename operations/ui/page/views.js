@@ -1,6 +1,6 @@
 // The sections of the page, as functions of the rows. Status and cause of each row come from `xebec ui`.
 
-import { all, compare, find, worstFirst } from "./api.js";
+import { all, compare, find, wasLinkRefused, worstFirst } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { logs } from "./logs.js";
 import { COLUMNS, pages, table } from "./tables.js";
@@ -8,15 +8,20 @@ import { lastChange, latestChanges } from "./timeline.js";
 import { usageOf } from "./usage.js";
 import { age, badge, bytes, card, empty, heading, href, lines, link, meter, needsAttention, notices, number, plural, pluralOf } from "./widgets.js";
 
-const WORKLOADS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"];
+const WORKLOADS = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob"];
 const PLACES = ["error", "warning", "replaced"];
 // How many the overview shows.
 const [PROBLEMS, NODES, PODS_OF_NODE, EVENTS] = [5, 6, 60, 4];
 const TITLES = { PersistentVolumeClaim: "Claims", PersistentVolume: "Volumes" };
 
-export const filter = { text: "", namespace: "" };
+// It belongs to one entry of the browser's history, so it outlasts a reload and the way back, and no other section gets it.
+let filter;
 
-const kindsOf = (kind) => (kind === "Workload" ? WORKLOADS : [kind]);
+export function restoreFilter() {
+  filter = { text: "", namespace: "", ...history.state };
+}
+
+const sourcesOf = (kind) => ({ Workload: WORKLOADS, Snapshot: ["Master"] })[kind] ?? [kind];
 const isFailingWorkload = (row) => WORKLOADS.includes(row.kind) && needsAttention(row);
 const sum = (rows, field) => rows.reduce((total, row) => total + row[field], 0);
 const titleOf = (kind) => TITLES[kind] ?? pluralOf(kind);
@@ -160,8 +165,7 @@ export function list(title, kinds) {
     value: filter[field],
     oninput(event) {
       filter[field] = event.target.value;
-      // For the way back to this list.
-      history.replaceState({ text: filter.text }, "");
+      history.replaceState(filter, "");
       pages.clear();
       redraw();
     },
@@ -173,11 +177,13 @@ export function list(title, kinds) {
     namespaces.size > 0 && h("select", control("namespace", "Namespace"), [...namespaces.add("").add(filter.namespace)].sort().map(option)),
   );
   const tables = kinds.map((kind, at) => {
-    const missing = notices(...kindsOf(kind));
-    const content = [missing, (!missing || rows[at].length > 0) && table(kind, rows[at].filter(matches))];
+    const [missing, found] = [notices(...sourcesOf(kind)), rows[at].filter(matches)];
+    const isFilteredOut = rows[at].length > 0 && found.length === 0;
+    const content = [missing, isFilteredOut ? empty("Nothing matches the filter.") : (!missing || found.length > 0) && table(kind, found)];
     return kinds.length > 1 ? card(titleOf(kind), null, content) : h("section.card", content);
   });
-  return [heading(title, kinds.length === 1 && plural(rows[0].length, kinds[0].toLowerCase()), controls), tables];
+  const isCounted = kinds.length === 1 && (rows[0].length > 0 || !notices(...sourcesOf(kinds[0])));
+  return [heading(title, isCounted && plural(rows[0].length, kinds[0].toLowerCase()), controls), tables];
 }
 
 /** One object, with its pods, log, events and changes. */
@@ -196,7 +202,7 @@ export function details(key) {
     Pod: pods,
     Event: all("Event").filter((event) => keys.has(event.owner)),
   };
-  const columns = (COLUMNS[row.kind] ?? COLUMNS.Workload).slice(2).map((column) => [column.heading, column.cell(row)]);
+  const columns = (COLUMNS[row.kind] ?? COLUMNS.Workload).slice(2).map((column) => [column.heading, (column.whole ?? column.cell)(row)]);
   const used = row.kind === "Pod" && row.phase === "Running" && usageOf(row);
   const others = {
     Owner: link(row.owner),
@@ -225,4 +231,7 @@ export function details(key) {
   ];
 }
 
-export const locked = () => [heading("This link is not valid", "A link works once. Open the last one that “xebec ui” printed.")];
+export function locked() {
+  if (wasLinkRefused) return heading("This link is not valid", "A link works once. Open the last one that “xebec ui” printed.");
+  return heading("You are not logged in", "A session ends when “xebec ui” does. Open the last link that it printed.");
+}

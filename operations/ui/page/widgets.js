@@ -54,7 +54,8 @@ export const empty = (text) => h("p.empty", text);
 export function notices(...kinds) {
   const found = kinds.map((kind) => find(`Notice//${kind}`)).filter(Boolean);
   const texts = found.map(({ name, status, why }) => {
-    return { Loading: "Loading…", Forbidden: `You may not see ${pluralOf(name)}.` }[status] ?? `This may be out of date: ${why}`;
+    const known = { Loading: "Loading…", Forbidden: `You may not see ${pluralOf(name)}.`, "Not served": `This cluster reports no ${pluralOf(name)}.` };
+    return known[status] ?? `This may be out of date: ${why}`;
   });
   return found.length > 0 && empty([...new Set(texts)].join(" "));
 }

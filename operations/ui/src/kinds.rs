@@ -1,5 +1,6 @@
 //! The kinds that the web UI shows, and the conversion of an object of each kind to a table row. It does no I/O.
 
+mod event;
 mod network;
 mod node;
 mod pod;
@@ -11,13 +12,15 @@ use serde_json::Value;
 use crate::row::{Level, Row, key};
 
 pub use node::{is_known_condition as is_known_node_condition, problems as node_problems};
-pub use pod::usage as pod_usage;
+pub use pod::{RECOVERY_SECONDS, usage as pod_usage};
 
 pub struct Kind {
     pub name: &'static str,
     pub api_version: &'static str,
     pub plural: &'static str,
     pub is_namespaced: bool,
+    /// The label selector of the objects that are read.
+    pub selector: &'static str,
     describe: fn(Row, &Value) -> Row,
 }
 
@@ -27,20 +30,23 @@ const fn kind(
     plural: &'static str,
     describe: fn(Row, &Value) -> Row,
 ) -> Kind {
-    Kind { name, api_version, plural, is_namespaced: true, describe }
+    Kind { name, api_version, plural, is_namespaced: true, selector: "", describe }
 }
 
-pub static WORKLOADS: [Kind; 5] = [
+pub static WORKLOADS: [Kind; 7] = [
     kind("Deployment", "apps/v1", "deployments", workload::replicated),
     kind("StatefulSet", "apps/v1", "statefulsets", workload::replicated),
     kind("DaemonSet", "apps/v1", "daemonsets", workload::replicated),
+    // A Deployment answers for its ReplicaSets, of which it keeps ten.
+    Kind { selector: "!pod-template-hash", ..kind("ReplicaSet", "apps/v1", "replicasets", workload::replicated) },
+    kind("ReplicationController", "v1", "replicationcontrollers", workload::replicated),
     kind("Job", "batch/v1", "jobs", workload::job),
     kind("CronJob", "batch/v1", "cronjobs", workload::cron_job),
 ];
 /// The kinds whose objects can explain why a workload fails.
 pub static CAUSES: [Kind; 5] = [
     kind("Pod", "v1", "pods", pod::describe),
-    kind("Event", "v1", "events", event),
+    kind("Event", "v1", "events", event::describe),
     kind("PersistentVolumeClaim", "v1", "persistentvolumeclaims", volume),
     kind("Node", "v1", "nodes", node::describe).cluster_scoped(),
     kind("StorageClass", "storage.k8s.io/v1", "storageclasses", storage_class).cluster_scoped(),
@@ -102,21 +108,6 @@ fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a str>
 
 fn quantity(value: &Value) -> Option<f64> {
     Some(Quantity::parse(value.as_str()?).ok()?.approximate())
-}
-
-fn event(mut row: Row, event: &Value) -> Row {
-    let about = |field: &str| event.text(&["involvedObject", field]);
-    row.owner = key(about("kind"), about("namespace"), about("name"));
-    let times = [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
-    let seen = times.into_iter().find_map(Value::as_str).unwrap_or(event.creation_timestamp());
-    let count = event.number(&["series", "count"]).or(event.number(&["count"]));
-    let level = if event["type"] == "Warning" { Level::Warning } else { Level::Idle };
-    row.status(level, event.text(&["reason"]))
-        .why(event.text(&["message"]))
-        .with("uid", about("uid"))
-        .with("container", about("fieldPath").split(['{', '}']).nth(1))
-        .with("seen", seen)
-        .with("count", count.unwrap_or(1))
 }
 
 /// Fills in the row of a Namespace. Its conditions say what its deletion waits for.

@@ -49,23 +49,10 @@ fn line(row: &Row, secrets: &KnownSecrets) -> String {
         }
     }
     let mut line = on_one_line(&line).into_owned();
-    for why in secrets.remove_from(&without_probe_output(&row.why)).lines() {
+    for why in secrets.remove_from(&row.why).lines() {
         line += &format!("\n    {}", on_one_line(why));
     }
     line + "\n"
-}
-
-/// Removes a probe's command output or HTTP response from the message `why`, because that is the application's own output.
-fn without_probe_output(why: &str) -> String {
-    const OF_THE_NODE: [&str; 4] = ["HTTP probe failed with statuscode", "Get \"", "dial tcp", "command timed out"];
-    let marks = [" probe failed: ", " probe warning: "].into_iter();
-    let start = marks.filter_map(|mark| Some(why.find(mark)? + mark.len())).min();
-    match start.map(|start| why.split_at(start)) {
-        Some((head, output)) if !OF_THE_NODE.iter().any(|own| output.starts_with(own)) => {
-            format!("{head}[output left out]")
-        }
-        _ => why.to_owned(),
-    }
 }
 
 /// Returns a report section, as a title and the last log lines, for each failing container.

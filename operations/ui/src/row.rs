@@ -92,6 +92,11 @@ impl Row {
         self.fields.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
+    /// Returns the texts of a `field` that is a list.
+    pub(crate) fn texts(&self, field: &str) -> impl Iterator<Item = &str> {
+        self.fields.get(field).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+    }
+
     pub(crate) fn needs_attention(&self) -> bool {
         self.level >= Level::Warning
     }

@@ -55,7 +55,8 @@ const HEADERS: [(&str, &str); 5] = [
 /// The maximum number of table rows in one line of the stream that is sent to the browser. The browser parses each line in one go, during
 /// which the page cannot respond.
 const ROWS_PER_LINE: usize = 250;
-const LOG_LINES: usize = 500;
+/// A few more than the page shows, so that it knows when a log is cut, also if the runtime has split some lines.
+const LOG_LINES: usize = 510;
 
 struct Server {
     access: Access,

@@ -57,14 +57,16 @@ fn is_forbidden(error: &kube::Error) -> bool {
 
 /// Returns a readable message for a client error. The error's own text is often unsuitable, because it contains the names of Rust types.
 pub fn message(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => status.message.clone(),
+    let text = match error {
+        kube::Error::Api(status) => return status.message.clone(),
         kube::Error::Service(_) | kube::Error::HyperError(_) => {
             let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| error.source());
             causes.last().unwrap_or(error).to_string()
         }
         error => error.to_string(),
-    }
+    };
+    // rustls says this, with a link to its manual, when a master dies.
+    if text.contains("close_notify") { "the connection has broken off".to_owned() } else { text }
 }
 
 fn notice(kind: &Kind, error: &kube::Error) -> Row {
@@ -176,7 +178,7 @@ impl Sources {
 
     async fn select(&self, kind: &Kind, namespace: Option<&str>, parameters: ListParams) -> Vec<Row> {
         let api = api(self.client(), kind, namespace);
-        let (mut rows, mut parameters) = (Vec::new(), parameters.limit(PAGE));
+        let (mut rows, mut parameters) = (Vec::new(), parameters.labels(kind.selector).limit(PAGE));
         loop {
             let page = timeout(PAGE_TIMEOUT, api.list(&parameters)).await;
             let page = match page.map_err(|elapsed| kube::Error::Service(elapsed.into())).flatten() {
@@ -315,7 +317,7 @@ impl Sources {
     /// Lists and watches the objects of `kind`, and keeps their UI table rows up to date. The previous rows are kept until the list is
     /// complete.
     async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
-        let config = watcher::Config::default().timeout(WATCH_SECONDS);
+        let config = watcher::Config::default().labels(kind.selector).timeout(WATCH_SECONDS);
         let mut events =
             watcher::watcher(api(with_start_timeout(self.client()), kind, self.namespace()), config).boxed();
         let mut listed = Vec::new();
@@ -337,6 +339,12 @@ impl Sources {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn broken_connection_is_described_without_the_link_of_a_library() {
+        let cause = "peer closed connection without sending TLS close_notify: https://docs.rs/rustls";
+        assert_eq!(message(&kube::Error::ReadEvents(std::io::Error::other(cause))), "the connection has broken off");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn watch_that_gets_no_response_is_reported() {

@@ -3,6 +3,7 @@
 
 mod causes;
 mod network;
+mod overdue;
 #[cfg(test)]
 mod tests;
 mod workloads;

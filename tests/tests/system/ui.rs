@@ -44,6 +44,11 @@ fn web_page_is_live_only_while_it_knows_and_its_log_outlasts_failures() -> Resul
 }
 
 #[test]
+fn web_page_status_and_report_miss_no_failing_workload_and_show_no_secret() -> Result<()> {
+    in_browser("faults.py", &Cluster::with_node()?)
+}
+
+#[test]
 fn web_page_shows_long_names_and_their_causes_at_every_width() -> Result<()> {
     in_browser("widths.py", &Cluster::control_plane()?)
 }

@@ -9,7 +9,6 @@ use comfy_table::presets::NOTHING;
 use futures::future::join_all;
 use health::Problem;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
 use kube::Client;
 
 use super::{Problems, in_time};
@@ -138,22 +137,6 @@ pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
     masters.iter().for_each(|master| master.add_problems(problems));
     super::backup::add_problems(masters, problems);
     problems.add_all("masters", &differences(masters));
-}
-
-/// Adds a problem for each voter that does not respond and is none of the `nodes`. Its operator may think that it has left.
-pub(super) fn add_retired(masters: &[Master], nodes: &[Node], problems: &mut Problems) {
-    for Member { name, .. } in masters
-        .iter()
-        .filter(|master| !master.is_up())
-        .map(|master| &master.member)
-        .filter(|member| member.votes && !member.witness)
-    {
-        if nodes.iter().all(|node| node.metadata.name.as_ref() != Some(name)) {
-            let fix =
-                format!("if it has left for good, run `xebec member remove {name}`; deleting a Node removes no master");
-            problems.add(&format!("master {name}"), Problem::new("vote", "it has no Node, but still votes", fix));
-        }
-    }
 }
 
 pub(super) fn differences(masters: &[Master]) -> Vec<Problem> {

@@ -51,9 +51,13 @@ fn down(members: &[Master]) -> Option<String> {
 }
 
 fn notice(kind: &str, error: &anyhow::Error) -> Row {
-    let notice = Row::new("Notice", kind).why(error.root_cause().to_string());
+    let of_api = error.downcast_ref::<kube::Error>();
+    let why = of_api.map_or_else(|| error.root_cause().to_string(), ui::api_error_message);
+    let notice = Row::new("Notice", kind).why(why);
     if is_forbidden(error) {
         notice.status(Level::Idle, "Forbidden")
+    } else if matches!(of_api, Some(kube::Error::Api(status)) if status.code == 404) {
+        notice.status(Level::Idle, "Not served")
     } else {
         notice.status(Level::Error, "Unavailable")
     }

@@ -6,23 +6,36 @@ use serde_json::{Value, json};
 use super::{condition, quantity};
 use crate::row::{Level, Row};
 
+/// The number of restarts from which a container that runs again counts as crashing.
+const CRASHES: i64 = 3;
+/// How long a container must run to count as recovered, as for the kubelet's backoff.
+pub const RECOVERY_SECONDS: i64 = 600;
+
 pub fn describe(row: Row, pod: &Value) -> Row {
     // The columns of `kubectl get pods`: name, ready, status, and more.
     let cells = (pod_columns().cells)(pod, Timestamp::UNIX_EPOCH);
-    let (level, why) = diagnose(pod);
+    let (mut level, mut why) = diagnose(pod);
+    let crashing = statuses(pod).filter(|container| level == Level::Ok && is_crashing(container));
+    let crashing = crashing.max_by_key(|container| last_run(container).text(&["finishedAt"]));
+    if let Some(container) = crashing {
+        (level, why) =
+            (Level::Warning, format!("container {} {}", container.text(&["name"]), restarting(pod, container)));
+    }
     let lists = ["containers", "initContainers", "ephemeralContainers"];
     let containers = lists.into_iter().flat_map(|list| pod.list(&["spec", list]));
     // The page opens the log of the first.
     let mut names = Vec::from_iter(containers.clone().map(|container| container.text(&["name"])));
-    names.sort_by_key(|&name| Some(name) != pod.annotation("kubectl.kubernetes.io/default-container"));
+    let first = initializing(pod).or(pod.annotation("kubectl.kubernetes.io/default-container"));
+    names.sort_by_key(|&name| Some(name) != first);
     let claims = pod.list(&["spec", "volumes"]).iter().filter_map(|volume| match volume.map(&["ephemeral"]) {
         Some(_) => Some(format!("{}-{}", pod.name(), volume.text(&["name"]))),
         None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
     });
     let runs = statuses(pod).chain(pod.list(&["status", "ephemeralContainerStatuses"])).map(|status| {
-        json!({"name": status["name"], "id": status["containerID"], "isRunning": status["state"]["running"].is_object()})
+        let (is_running, has_previous) = (status["state"]["running"].is_object(), last_run(status).is_object());
+        json!({"name": status["name"], "id": status["containerID"], "isRunning": is_running, "hasPrevious": has_previous})
     });
-    let failing = statuses(pod).find(|container| failure(container).is_some());
+    let failing = crashing.or_else(|| statuses(pod).find(|container| failure(pod, container).is_some()));
     row.status(level, cells[2].as_str().unwrap_or_default())
         .why(why)
         .with("ready", cells[1].clone())
@@ -35,6 +48,8 @@ pub fn describe(row: Row, pod: &Value) -> Row {
         .with("containers", names)
         .with("runs", Value::from_iter(runs))
         .with("failing", failing.map(|container| container.text(&["name"])))
+        .with("crashed", crashing.map(|container| last_run(container).text(&["finishedAt"])))
+        .with("failedRunStarted", failing.and_then(start_of_failed_run))
         .with("claims", Value::from_iter(claims))
         .with("deleted", pod.deletion_timestamp())
         .with("phase", pod.text(&["status", "phase"]))
@@ -62,6 +77,35 @@ fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
     ["initContainerStatuses", "containerStatuses"].into_iter().flat_map(|list| pod.list(&["status", list]))
 }
 
+/// Returns the name of the init container for which the pod waits.
+fn initializing(pod: &Value) -> Option<&str> {
+    condition(pod, "Initialized", "False")?;
+    let mut all = pod.list(&["status", "initContainerStatuses"]).iter();
+    Some(all.rfind(|container| container["state"]["running"].is_object())?.text(&["name"]))
+}
+
+fn last_run(container: &Value) -> &Value {
+    &container["lastState"]["terminated"]
+}
+
+/// Returns whether a running container has been restarted often. Its last run must have been short, or have run out of memory, because
+/// each reboot counts as a restart too. The exit code says nothing, since a container that fails its liveness probe may exit with 0.
+fn is_crashing(container: &Value) -> bool {
+    let last = last_run(container);
+    let second = |field: &str| Some(last.text(&[field]).parse::<Timestamp>().ok()?.as_second());
+    let length = second("finishedAt").zip(second("startedAt")).map(|(end, start)| end - start);
+    container["state"]["running"].is_object()
+        && container.number(&["restartCount"]) >= Some(CRASHES)
+        && length.is_some_and(|length| length < RECOVERY_SECONDS || last["reason"] == "OOMKilled")
+}
+
+/// Returns when a container last started, if all that is known against it is how that run ended.
+fn start_of_failed_run(container: &Value) -> Option<&str> {
+    let state = &container["state"];
+    let run = if state["waiting"]["reason"] == "CrashLoopBackOff" { last_run(container) } else { &state["terminated"] };
+    run["startedAt"].as_str()
+}
+
 /// Returns the severity level of the pod's state, and a message with its cause. If the level is an error, the message is shown as it is. If
 /// the level is a warning, the message may be replaced by a better one from an Event.
 fn diagnose(pod: &Value) -> (Level, String) {
@@ -76,7 +120,7 @@ fn diagnose(pod: &Value) -> (Level, String) {
     if condition(pod, "Ready", "True").is_some() && phase != "Failed" {
         return (Level::Ok, String::new());
     }
-    let failure = statuses(pod).find_map(failure);
+    let failure = statuses(pod).find_map(|container| failure(pod, container));
     if phase == "Failed" {
         return (Level::Error, failure.filter(|_| message.is_empty()).unwrap_or_else(|| message.to_owned()));
     }
@@ -92,18 +136,38 @@ fn diagnose(pod: &Value) -> (Level, String) {
     (Level::Warning, waiting.unwrap_or("waiting for its node to start it").to_owned())
 }
 
-fn failure(container: &Value) -> Option<String> {
+fn failure(pod: &Value, container: &Value) -> Option<String> {
     let (name, state) = (container.text(&["name"]), &container["state"]);
     let what = match state.text(&["waiting", "reason"]) {
-        "" if state.number(&["terminated", "exitCode"])? != 0 => ended(&state["terminated"]),
+        "" if state.number(&["terminated", "exitCode"])? != 0 => ended(pod, container, &state["terminated"]),
         "" | "ContainerCreating" | "PodInitializing" => return None,
-        "CrashLoopBackOff" => format!("keeps restarting: it {}", ended(&container["lastState"]["terminated"])),
+        "CrashLoopBackOff" => restarting(pod, container),
         "ErrImagePull" | "ImagePullBackOff" => {
             format!("cannot pull {}: {}", container.text(&["image"]), pull_error(state.text(&["waiting", "message"])))
+        }
+        // A kubelet quotes the hook's output, which may hold the value of any Secret.
+        "PostStartHookError" if !state.text(&["waiting", "message"]).starts_with("PostStartHook failed") => {
+            "cannot start: PostStartHook failed".to_owned()
+        }
+        "RunContainerError" => {
+            format!("cannot start{}: {}", program(pod, container), state.text(&["waiting", "message"]))
         }
         _ => format!("cannot start: {}", state.text(&["waiting", "message"])),
     };
     Some(format!("container {name} {what}"))
+}
+
+fn restarting(pod: &Value, container: &Value) -> String {
+    format!("keeps restarting: it {}", ended(pod, container, last_run(container)))
+}
+
+/// Returns the first word of a container's `command` after a space, or nothing. The runtime's messages quote the command with its
+/// variables expanded, so it is redacted there.
+fn program(pod: &Value, status: &Value) -> String {
+    let mut all = ["initContainers", "containers"].into_iter().flat_map(|list| pod.list(&["spec", list]));
+    let command = all.find(|container| container["name"] == status["name"]).and_then(|own| own["command"][0].as_str());
+    let word = command.and_then(|command| command.split_whitespace().next()).filter(|word| !word.contains('='));
+    word.map(|word| format!(" {word}")).unwrap_or_default()
 }
 
 /// Returns the root cause of an image pull error, without the wrapping messages that each repeat the image's name.
@@ -127,10 +191,10 @@ fn pull_error(mut message: &str) -> &str {
 }
 
 /// Describes a terminated container, without its termination message, which is the program's own output.
-fn ended(terminated: &Value) -> String {
+fn ended(pod: &Value, container: &Value, terminated: &Value) -> String {
     match (terminated.text(&["reason"]), terminated.number(&["exitCode"])) {
         ("OOMKilled", _) => "ran out of memory".to_owned(),
-        ("StartError", _) => format!("failed to start: {}", terminated.text(&["message"])),
+        ("StartError", _) => format!("failed to start{}: {}", program(pod, container), terminated.text(&["message"])),
         (_, Some(code)) => format!("exited with code {code}"),
         (_, None) => "exited".to_owned(),
     }

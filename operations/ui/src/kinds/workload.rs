@@ -6,10 +6,13 @@ use serde_json::Value;
 use super::condition;
 use crate::row::{Level, Row};
 
-/// Fills in the UI table row for a Deployment, StatefulSet or DaemonSet.
+/// Fills in the UI table row for a workload that keeps a number of pods running.
 pub fn replicated(row: Row, object: &Value) -> Row {
     let count = |field: &str| object.number(&["status", field]).unwrap_or(0);
     let (ready, desired, outdated) = match object.number(&["spec", "replicas"]) {
+        Some(desired) if matches!(row.kind, "ReplicaSet" | "ReplicationController") => {
+            (count("readyReplicas"), desired, 0)
+        }
         Some(desired) => (count("readyReplicas"), desired, count("replicas") - count("updatedReplicas")),
         None => {
             let desired = count("desiredNumberScheduled");
@@ -64,7 +67,10 @@ pub fn cron_job(row: Row, cron_job: &Value) -> Row {
         _ => row.status(Level::Ok, "Scheduled"),
     };
     row.with("succeeded", status.text(&["lastSuccessfulTime"]))
-        .with("idle", is_idle)
+        .with("scheduled", status.text(&["lastScheduleTime"]))
+        .with("active", Value::from_iter(status.list(&["active"]).iter().map(|job| job.text(&["name"]))))
+        .with("concurrency", spec.text(&["concurrencyPolicy"]))
+        .with("timeZone", spec.text(&["timeZone"]))
         .with("schedule", spec.text(&["schedule"]))
         .with("images", images(&spec["jobTemplate"]))
 }

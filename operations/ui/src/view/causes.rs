@@ -4,7 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use api_machinery::Timestamp;
 
-use super::{of_kind, was_read};
+use super::{of_kind, overdue, was_read};
+use crate::kinds::RECOVERY_SECONDS;
 use crate::row::{Level, Row, Rows, key};
 
 /// How long a pod may exist after its grace period. Every pod that uses all of that period outlasts it a little.
@@ -14,6 +15,8 @@ const ABOUT_VOLUMES: [&str; 3] = ["PersistentVolumeClaim", "persistent volumes",
 /// The reasons of the Events with which a CronJob's controller says that it has started no Job. It sends the last before each attempt once
 /// a hundred have failed.
 const NOT_STARTED: [&str; 4] = ["FailedCreate", "MissSchedule", "UnknownTimeZone", "TooManyMissedTimes"];
+/// The reasons of the Events with which a node says that a pod lacks a volume.
+const NOT_MOUNTED: [&str; 3] = ["FailedMount", "FailedMapVolume", "FailedAttachVolume"];
 
 pub struct Causes<'a> {
     rows: &'a Rows,
@@ -21,6 +24,8 @@ pub struct Causes<'a> {
     /// The last Warning Event about each object, or its last Event of any type if it has no warning. The map is keyed by the object's uid,
     /// because its name may earlier have belonged to another object.
     events: HashMap<&'a str, &'a Row>,
+    /// The last Event about a missing volume, by the pod's uid.
+    mounts: HashMap<&'a str, &'a Row>,
     /// Why the node stopped a container, by the pod's uid and the container's name.
     stops: HashMap<(&'a str, &'a str), &'static str>,
     /// The keys of the claims that a pod waits for, or may be waiting for.
@@ -28,8 +33,7 @@ pub struct Causes<'a> {
 }
 
 fn claims(pod: &Row) -> impl Iterator<Item = String> {
-    let names = pod.fields["claims"].as_array().into_iter().flatten();
-    names.filter_map(|name| Some(key("PersistentVolumeClaim", &pod.namespace, name.as_str()?)))
+    pod.texts("claims").map(|name| key("PersistentVolumeClaim", &pod.namespace, name))
 }
 
 impl<'a> Causes<'a> {
@@ -44,10 +48,12 @@ impl<'a> Causes<'a> {
             };
             Some(((event.text("uid"), event.text("container")), failed))
         });
+        let mounts = events.iter().filter(|event| NOT_MOUNTED.contains(&&*event.status));
         let waiting = of_kind(rows, "Pod").filter(|pod| pod.needs_attention() && !pod.has_finished());
         Self {
             rows,
             now,
+            mounts: mounts.map(|&event| (event.text("uid"), event)).collect(),
             stops: stops.collect(),
             events: events.into_iter().map(|event| (event.text("uid"), event)).collect(),
             awaited: waiting.flat_map(claims).collect(),
@@ -68,7 +74,14 @@ impl<'a> Causes<'a> {
         if !pod.needs_attention() {
             return None;
         }
-        if let Some(why) = self.dead_node(pod).or_else(|| self.pending_claim(pod)).filter(|_| !pod.has_finished()) {
+        if let Ok(crashed) = pod.text("crashed").parse::<Timestamp>() {
+            if self.now.as_second() - crashed.as_second() > RECOVERY_SECONDS {
+                return Some(Row { level: Level::Ok, ..pod.clone() }.why("").with("failing", ()));
+            }
+            return Some(pod.clone().why(self.stop(pod)?));
+        }
+        let obstacle = self.dead_node(pod).or_else(|| self.pending_claim(pod)).or_else(|| self.missing_volume(pod));
+        if let Some(why) = obstacle.filter(|_| !pod.has_finished()) {
             return Some(held_up(why));
         }
         let why = if pod.level == Level::Warning { self.event(pod, Level::Warning) } else { self.stop(pod) };
@@ -93,11 +106,18 @@ impl<'a> Causes<'a> {
         Some(if is_awaited { claim } else { claim.listed() })
     }
 
-    /// Returns a CronJob that runs nothing, if a Job could not start since its last success. That leaves no trace but an Event.
+    /// Returns a CronJob whose runs hang, or one that runs nothing because a Job could not start since its last success. That leaves no
+    /// trace but an Event.
     pub fn cron_job(&self, cron_job: &Row) -> Option<Row> {
+        if cron_job.level != Level::Ok {
+            return None;
+        }
+        if cron_job.texts("active").next().is_some() {
+            let why = overdue::why(cron_job, self.rows, self.now)?;
+            return Some(cron_job.clone().status(Level::Warning, "Overdue").why(why));
+        }
         let warning = self.events.get(cron_job.text("uid")).filter(|event| NOT_STARTED.contains(&&*event.status))?;
-        let is_waiting = cron_job.level == Level::Ok && cron_job.fields["idle"] == true;
-        (is_waiting && warning.text("seen") > cron_job.text("succeeded"))
+        (warning.text("seen") > cron_job.text("succeeded"))
             .then(|| cron_job.clone().status(Level::Warning, "Degraded").why(&warning.why))
     }
 
@@ -112,6 +132,12 @@ impl<'a> Causes<'a> {
         let failed = self.stops.get(&(pod.text("uid"), pod.text("failing")))?;
         let (subject, code) = pod.why.split_once("exited with code ")?;
         matches!(code, "137" | "143" | "0").then(|| format!("{subject}was stopped because its {failed} failed"))
+    }
+
+    /// Returns why a container that has ended cannot start again, as after a reboot without its disk. Its exit code would mislead.
+    fn missing_volume(&self, pod: &Row) -> Option<String> {
+        let (event, started) = (self.mounts.get(pod.text("uid"))?, pod.text("failedRunStarted"));
+        (!started.is_empty() && event.text("seen") > started).then(|| event.why.clone())
     }
 
     fn dead_node(&self, pod: &Row) -> Option<String> {

@@ -147,6 +147,7 @@ fn every_kind_of_workload_is_listed_once_with_the_cause_of_its_pod() {
             ("Deployment", "ReplicaSet/w-5d", vec![workload("Deployment", "", json!({"replicas": 1}))]),
             ("Deployment", "ReplicaSet/w-5d", vec![workload("Deployment", "", json!({"replicas": 0}))]),
             ("StatefulSet", "StatefulSet/w", vec![workload("StatefulSet", "", json!({"replicas": 1}))]),
+            ("ReplicaSet", "ReplicaSet/w", vec![workload("ReplicaSet", "", json!({"replicas": 1}))]),
             ("DaemonSet", "DaemonSet/w", vec![workload("DaemonSet", "", json!({}))]),
             ("Job", "Job/w", vec![workload("Job", "", json!({}))]),
             ("CronJob", "Job/w", vec![workload("CronJob", "", json!({})), workload("Job", "CronJob/w", json!({}))]),
@@ -216,5 +217,82 @@ fn only_what_is_wrong_now_makes_a_workload_need_attention() {
     ];
     for (objects, expect) in cases {
         assert_eq!(problems(&objects), expect);
+    }
+}
+
+#[test]
+fn replication_controller_or_replica_set_is_listed_only_while_it_lacks_pods() {
+    for kind in ["ReplicationController", "ReplicaSet"] {
+        let check = |status| problems([&object(kind, "w", "", json!({"replicas": 2}), status)]);
+        let failure = condition("ReplicaFailure", "True", "serviceaccount not found");
+        assert_eq!(check(failure), [format!("{kind} w, Unavailable: serviceaccount not found")]);
+        assert!(check(json!({"replicas": 2, "readyReplicas": 2})).is_empty());
+    }
+}
+
+#[test]
+fn container_that_keeps_crashing_is_listed_also_while_it_runs() {
+    for (restarts, started, finished, reason, is_listed) in [
+        (3, "2026-01-01T00:08:00Z", "2026-01-01T00:09:00Z", "Completed", true),
+        (2, "2026-01-01T00:08:00Z", "2026-01-01T00:09:00Z", "Error", false),
+        (9, "2025-12-31T23:58:00Z", "2025-12-31T23:59:00Z", "Error", false),
+        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "Unknown", false),
+        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "OOMKilled", true),
+    ] {
+        let last =
+            json!({"terminated": {"startedAt": started, "finishedAt": finished, "reason": reason, "exitCode": 0}});
+        let mut status = condition("Ready", "True", "");
+        status["containerStatuses"] =
+            json!([{"name": "c", "restartCount": restarts, "state": {"running": {}}, "lastState": last}]);
+        let web = object("Deployment", "web", "", json!({"replicas": 1}), json!({"readyReplicas": 1}));
+        let found = problems([&web, &pod(status)]);
+        assert_eq!(found.len(), usize::from(is_listed), "{restarts} {finished} {reason}");
+        assert!(found.iter().all(|line| line.starts_with("Deployment web, Degraded: container c keeps restarting")));
+    }
+}
+
+#[test]
+fn cron_job_is_listed_once_its_runs_hang_whatever_its_policy() {
+    for (policy, created, succeeded, is_listed) in [
+        ("Forbid", "2026-01-01T00:08:00Z", "2026-01-01T00:07:10Z", true),
+        ("Allow", "2026-01-01T00:08:00Z", NOW, true),
+        ("Forbid", "2026-01-01T00:09:00Z", "2025-12-01T00:00:00Z", false),
+        ("Replace", NOW, "2026-01-01T00:07:10Z", true),
+        ("Replace", NOW, "2026-01-01T00:08:10Z", false),
+    ] {
+        let mut job = object("Job", "1", "CronJob/c", json!({}), json!({"ready": 1}));
+        job["metadata"]["creationTimestamp"] = created.into();
+        let status = json!({"active": [{"name": "1"}], "lastScheduleTime": created, "lastSuccessfulTime": succeeded});
+        let mut cron =
+            object("CronJob", "c", "", json!({"schedule": "* * * * *", "concurrencyPolicy": policy}), status);
+        let found = problems([&cron, &job]);
+        assert_eq!(found.len(), usize::from(is_listed), "{policy} {created}");
+        assert!(found.iter().all(|line| line.starts_with("CronJob c, Overdue")), "{found:?}");
+        cron["spec"]["suspend"] = true.into();
+        assert!(problems([&cron, &job]).is_empty());
+    }
+}
+
+#[test]
+fn volume_that_has_gone_missing_since_a_containers_start_is_the_cause() {
+    let ended = json!({"terminated": {"exitCode": 255, "startedAt": "2026-01-01T00:05:00Z"}});
+    let pod = object("Pod", "p", "", json!({}), json!({"containerStatuses": [{"name": "c", "state": ended}]}));
+    for (seen, cause) in [(NOW, "volume is not on this node"), ("2026-01-01T00:04:00Z", "exited with code 255")] {
+        let event = json!({"kind": "Event", "type": "Warning", "reason": "FailedMount", "involvedObject": {"uid": "p"},
+            "message": "volume is not on this node", "lastTimestamp": seen});
+        assert!(problems([&pod, &event])[0].ends_with(cause), "{seen}");
+    }
+}
+
+#[test]
+fn cause_names_a_program_that_cannot_start_but_neither_its_arguments_nor_the_output_of_a_hook() {
+    let spec = json!({"containers": [{"name": "c", "command": ["/bin/serverr -p hunter2"]}]});
+    for (state, cause) in [
+        (json!({"terminated": {"exitCode": 128, "reason": "StartError", "message": "m"}}), "start /bin/serverr: m"),
+        (json!({"waiting": {"reason": "RunContainerError", "message": "m"}}), "start /bin/serverr: m"),
+        (json!({"waiting": {"reason": "PostStartHookError", "message": "hook: hunter2"}}), "PostStartHook failed"),
+    ] {
+        let pod = object("Pod", "p", "", spec.clone(), json!({"containerStatuses": [{"name": "c", "state": state}]}));
+        assert!(problems([&pod])[0].ends_with(cause), "{state}");
     }
 }

@@ -54,7 +54,9 @@ fn master_that_is_retired_as_in_k3s_is_named_by_the_deletion_the_status_and_a_jo
         let status = problems(&first)?;
         // The command sees the closed port at once. A join gets the masters' view, which changes with their next probe.
         contains(&status, "2 of 3 voters are healthy")?;
-        contains(&status, "has no Node, but still votes")
+        // A master with --disable-agent has no Node either.
+        ensure!(!status.contains("has no Node"), "{status}");
+        contains(&status, "if it is permanently lost, run `xebec member remove")
     })?;
     let fourth = master(network.host(14)?, "master-4", &join_flags(&first, "server")?)?;
     contains(&std::fs::read_to_string(fourth.log())?, "the master master-3 does not respond and has no Node")?;

@@ -43,9 +43,7 @@ fn commands_and_web_page_fail_over_to_another_master() -> Result<()> {
     let (master, laptop) = (Workstation::with_master(first.data_dir())?, Workstation::new()?);
     laptop.write(".kube/config", std::fs::read(first.kubeconfig())?)?;
     eventually("a first command", WAIT_TIMEOUT, || laptop.says("report -", "m3"))?;
-    let mut page = Background::start(
-        Command::new(binary()?).args(["ui", "--no-browser", "--kubeconfig"]).arg(first.kubeconfig()),
-    )?;
+    let mut page = Background::start(Command::new(binary()?).args(["ui", "--kubeconfig"]).arg(first.kubeconfig()))?;
     let mut rows = rows_of(&mut page)?;
     rows.says("Master//m3", WAIT_TIMEOUT)?;
 

@@ -27,7 +27,7 @@ def kubectl(line: str, *more: str, text: str = "") -> str:
 @contextmanager
 def served(*flags: str) -> Iterator[tuple[str, int]]:
     """The link of a page that is served meanwhile, and the id of the process."""
-    with subprocess.Popen([os.environ["XEBEC"], "ui", "--no-browser", *flags], stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen([os.environ["XEBEC"], "ui", *flags], stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout
             yield process.stdout.readline().strip(), process.pid
