@@ -51,7 +51,7 @@ impl Core {
         let mut classified = None;
         let (outcome, audit_id) = self.process(request, &recorder, &mut classified).await;
         let mut response = outcome.unwrap_or_else(|status| {
-            let mut rejection = crate::endpoints::render::status(&status, format, is_pretty);
+            let mut rejection = crate::endpoints::render::status(&status, format, is_pretty, self.settings.features);
             add_warnings(&mut rejection, &recorder.warnings());
             rejection
         });

@@ -35,6 +35,10 @@ enum Change {
     Reworded(&'static str, &'static str),
     /// The error is about a whole item of a list instead of its key, and shows that item.
     RepeatedItem,
+    /// Like `RepeatedItem`, but it still shows the key.
+    RepeatedKey,
+    /// This change, unless the field is also rejected for having changed. The error then stays as it is, and is left out from 1.38 on.
+    UnlessChanged(&'static Change),
     /// The error is left out if the field is also rejected for having changed.
     SkippedIfChanged,
 }
@@ -104,7 +108,7 @@ const TABLE: &[(u32, &str, &str, &str, Change)] = &[
     (37, BINDINGS, "roleRef", "cannot change roleRef", Reworded("cannot change roleRef", IMMUTABLE)),
     (37, "runtimeclasses", "handler", IMMUTABLE, Null(IMMUTABLE)),
     (37, "runtimeclasses", "handler", MISSING, Required),
-    (37, "runtimeclasses", "handler", "63 characters", IN_BYTES),
+    (37, "runtimeclasses", "handler", "63 characters", UnlessChanged(&IN_BYTES)),
     (38, "runtimeclasses", "handler", "RFC 1123", SkippedIfChanged),
     (38, "secrets", "type", IMMUTABLE, Null(IMMUTABLE)),
     (38, "statefulsets", "spec.selector", IMMUTABLE, Null(IMMUTABLE)),
@@ -122,6 +126,7 @@ const TABLE: &[(u32, &str, &str, &str, Change)] = &[
     (37, "volumeattachments", "spec.attacher", "253 characters", IN_BYTES),
     (37, "volumeattachments", "spec.attacher", "63 bytes", IN_CHARACTERS),
     (38, CONDITIONS, "status.conditions.type", "Duplicate value", RepeatedItem),
+    (37, CONDITIONS, "status.conditions.type", "Duplicate value", RepeatedKey),
     (38, CONDITIONS, "status.conditions.type", EMPTY, Required),
     (37, CONDITIONS, "status.conditions.type", EMPTY, Missing("is required")),
     (37, CONDITIONS, "status.conditions.status", EMPTY, Required),
@@ -149,6 +154,9 @@ pub fn restate(plural: &str, object: &Value, features: Features, errors: FieldEr
         let rank = rank.filter(|_| !(is_spec_skipped && path.starts_with("spec.")));
         match rank.map(|rank| rows[rank].4) {
             None => ranked.push((rank, error.clone())),
+            Some(UnlessChanged(_)) if changed.contains(&error.field) => {
+                ranked.extend((minor < 38).then(|| (None, error.clone())));
+            }
             Some(SkippedIfChanged) if changed.contains(&error.field) => {}
             Some(change) => ranked.extend(apply(change, error, object).into_iter().map(|error| (rank, error))),
         }
@@ -169,6 +177,7 @@ fn apply(change: Change, error: &FieldError, object: &Value) -> Vec<FieldError> 
     let is_unset = |value: &Value| value.as_str().is_none_or(str::is_empty);
     vec![match change {
         Moved | SkippedIfChanged => error.clone(),
+        UnlessChanged(change) => return apply(*change, error, object),
         Required => FieldError::required(&path, ""),
         Missing(detail) => FieldError::required(&path, detail),
         Null(detail) => FieldError::invalid(&path, Value::Null, detail),
@@ -197,6 +206,7 @@ fn apply(change: Change, error: &FieldError, object: &Value) -> Vec<FieldError> 
             error.detail = error.detail.replacen(from, to, 1);
             error
         }
+        RepeatedKey => FieldError::duplicate(&FieldPath::root(parent), at(&error.field)),
         RepeatedItem => {
             let item = error.field.rfind(']').map_or("", |end| &error.field[..=end]);
             let shown = if name == "type" { as_internal("metav1.Condition", at(item)) } else { at(item).clone() };

@@ -43,7 +43,12 @@ impl RestStrategy for PersistentVolumeClaim {
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        self.validate_create(object, errors);
+        // An update is not refused for a source's group, because older versions stored invalid ones.
+        let had_group =
+            ["dataSource", "dataSourceRef"].iter().any(|source| old.field(&["spec", source, "apiGroup"]).is_some());
+        let mut own = Errors::new();
+        self.validate_create(object, &mut own);
+        errors.extend(own.iter().filter(|error| !(had_group && error.field.ends_with(".apiGroup"))).cloned());
         fixed_spec(object, old, errors);
         let size = |object: &Value, path: &[&str]| Quantity::parse(object.text(path)).unwrap_or(Quantity::ZERO);
         let new_size = size(object, &STORAGE);

@@ -96,7 +96,8 @@ impl RestStrategy for StatefulSet {
         pods(spec, old.field(&["spec"]), self.features, &path, errors);
         if self.features.since(KubernetesVersion::V1_37) {
             for (field, go_type) in IMMUTABLE_FIELDS {
-                immutable_in(self.features, go_type, [object, old], &["spec", field], errors);
+                let [new, old] = [object, old].map(|set| untyped(set, field));
+                immutable_in(self.features, go_type, [&new, &old], &["spec", field], errors);
             }
             return;
         }
@@ -159,6 +160,17 @@ fn update_strategy(spec: &mut Value, features: Features) {
             fill(rolling, "maxUnavailable", 1);
         }
     }
+}
+
+/// Returns a set with only this field of its spec. Claim templates lose their kind, which upstream's internal type does not keep.
+fn untyped(set: &Value, field: &str) -> Value {
+    let Some(mut value) = set.field(&["spec", field]).cloned() else {
+        return json!({});
+    };
+    for template in value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+        template.retain(|name, _| name != "kind" && name != "apiVersion");
+    }
+    json!({"spec": {field: value}})
 }
 
 /// Validates a StatefulSet's pod management policy, update strategy and claim retention policy.

@@ -28,7 +28,7 @@ pub(crate) enum Shape {
     /// The response is a `PartialObjectMetadata`, or a list of them, in the given version of `meta.k8s.io`.
     Metadata(&'static str),
     /// The response is an aggregated discovery document, in the given API version.
-    Discovery(&'static str),
+    Discovery,
 }
 
 /// A format and representation of the response that the client accepts.
@@ -111,7 +111,6 @@ impl Accepted {
             "v1" => "v1",
             "v1beta1" => "v1beta1",
             "v2" => "v2",
-            "v2beta1" => "v2beta1",
             _ => "",
         };
         let shape = match (form, group, version) {
@@ -120,7 +119,7 @@ impl Accepted {
             ("PartialObjectMetadata" | "PartialObjectMetadataList", "meta.k8s.io", "v1" | "v1beta1") => {
                 Shape::Metadata(version)
             }
-            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2" | "v2beta1") => Shape::Discovery(version),
+            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2") => Shape::Discovery,
             _ => return None,
         };
         Some(Self { format, shape })

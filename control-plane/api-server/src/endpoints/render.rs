@@ -28,6 +28,9 @@ use crate::storage::codec;
 use list::ListPieces;
 use serializer::Serializer;
 
+/// The message for a resource outside the built-in APIs that does not exist. Before Kubernetes 1.38, it is sent as plain text.
+pub(crate) const PAGE_NOT_FOUND: &str = "404 page not found";
+
 /// The total size in bytes below which all objects of a list are rendered in the requested format at once. A larger list is rendered chunk
 /// by chunk as the client reads.
 const SMALL_BYTES: usize = 64 << 10;
@@ -86,7 +89,11 @@ fn written(
 }
 
 /// Renders a `Status` as a response, with the status's HTTP code and `Retry-After` header.
-pub(crate) fn status(status: &Status, format: Format, is_pretty: bool) -> Response {
+pub(crate) fn status(status: &Status, format: Format, is_pretty: bool, features: Features) -> Response {
+    if status.code == 404 && status.message == PAGE_NOT_FOUND && !features.since(KubernetesVersion::V1_38) {
+        let text = ResponseBody::Bytes(format!("{PAGE_NOT_FOUND}\n").into());
+        return Response::new(StatusCode::NOT_FOUND, http::HeaderValue::from_static("text/plain; charset=utf-8"), text);
+    }
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = rejection(code, format, is_pretty, status.to_json());
     if let Some(seconds) = status.retry_after_seconds() {
@@ -167,7 +174,7 @@ pub(crate) fn event_object(
     stored: &[u8],
 ) -> Result<Value, Status> {
     Ok(match accepted.shape {
-        Shape::Object | Shape::Discovery(_) => served(resource, stored)?,
+        Shape::Object | Shape::Discovery => served(resource, stored)?,
         Shape::Metadata(version) => metadata_only(served(resource, stored)?, version),
         Shape::Table(version) => {
             let row = row(resource, stored)?;

@@ -85,7 +85,7 @@ fn with_columns(
     let include = include(include_object)?;
     let now = Timestamp::now();
     let mut document = empty(columns, meta, version)?;
-    let rows = rows.iter().map(|r| row(columns, &r.stored, &r.served, include, now));
+    let rows = rows.iter().map(|r| row(columns, [&r.stored, &r.served], version, include, now));
     document["rows"] = rows.collect::<Result<Vec<_>, _>>()?.into();
     Ok(document)
 }
@@ -105,10 +105,11 @@ pub(crate) fn empty(columns: &Columns, meta: ListMeta, version: &str) -> Result<
 }
 
 /// Builds the Table row for one object. `stored` is the object in its storage version, and `served` is the object in the requested version.
+/// `version` is that of the Table.
 pub(crate) fn row(
     columns: &Columns,
-    stored: &Value,
-    served: &Value,
+    [stored, served]: [&Value; 2],
+    version: &str,
     include: IncludeObject,
     now: Timestamp,
 ) -> Result<Value, Status> {
@@ -116,7 +117,11 @@ pub(crate) fn row(
     if let Columns::Custom(_, version) = columns {
         row.cells = version.columns.cells(served, now);
     }
-    serde_json::to_value(row).map_err(Status::internal_error)
+    let mut row = serde_json::to_value(row).map_err(Status::internal_error)?;
+    if version != "v1" && matches!(include, IncludeObject::Metadata) {
+        row["object"]["apiVersion"] = format!("meta.k8s.io/{version}").into();
+    }
+    Ok(row)
 }
 
 /// Parses `includeObject`, which says how much of its object each row includes.

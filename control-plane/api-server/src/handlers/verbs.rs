@@ -22,13 +22,12 @@ use std::sync::Arc;
 
 use api_machinery::{Kind, Reason, Status, Verb, Verbs};
 use auth::RequestInfo;
-use features::{Features, KubernetesVersion};
 use http::Method;
 
 use crate::aggregator;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::negotiation::{Accepted, Offered};
-use crate::endpoints::{Context, Response, warnings};
+use crate::endpoints::{Context, Response, render, warnings};
 use crate::handlers::{Core, nonresource, subresources, virtual_resources};
 use crate::registry::Resource;
 
@@ -51,7 +50,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     if let Some(remote) = core.aggregator.remote_for(&cx.info) {
         return Box::pin(aggregator::proxy(&cx, &remote, body)).await;
     }
-    let resource = find(core, &cx.info, cx.features).await?;
+    let resource = find(core, &cx.info).await?;
     let accepted = Accepted::of(&cx.headers, offered(&resource, &cx.info));
     let cx = Context { accepted: accepted.clone().unwrap_or_default(), ..cx };
     if has_route(&resource.kind, &cx.info) && !subresources::has_own_form(&cx.info) {
@@ -86,7 +85,7 @@ fn offered(resource: &Resource, info: &RequestInfo) -> Offered {
 }
 
 /// The resource that a request is about.
-async fn find(core: &Core, info: &RequestInfo, features: Features) -> Result<Arc<Resource>, Status> {
+async fn find(core: &Core, info: &RequestInfo) -> Result<Arc<Resource>, Status> {
     let find = || core.registry.resource(&info.group, &info.version, &info.resource);
     if let Some(resource) = find() {
         return Ok(resource);
@@ -96,11 +95,8 @@ async fn find(core: &Core, info: &RequestInfo, features: Features) -> Result<Arc
         Box::pin(core.registry.catch_up(&core.caches)).await?;
     }
     find().ok_or_else(|| {
-        if features.since(KubernetesVersion::V1_38) && !core.registry.snapshot().serves(&info.group, &info.version) {
-            Status::new(404, Reason::NotFound, "404 page not found")
-        } else {
-            Status::no_such_path()
-        }
+        let is_built_in = core.registry.snapshot().has_built_in(&info.group, &info.version);
+        if is_built_in { Status::no_such_path() } else { Status::new(404, Reason::NotFound, render::PAGE_NOT_FOUND) }
     })
 }
 

@@ -58,8 +58,9 @@ impl RegistrySnapshot {
         self.by_group.get(group)?.get(version)?.get(plural)
     }
 
-    pub fn serves(&self, group: &str, version: &str) -> bool {
-        self.by_group.get(group).is_some_and(|versions| versions.contains_key(version))
+    pub fn has_built_in(&self, group: &str, version: &str) -> bool {
+        let resources = self.by_group.get(group).and_then(|versions| versions.get(version));
+        resources.is_some_and(|resources| resources.values().any(|resource| !resource.kind.is_custom()))
     }
 
     /// Returns the resource with this group and plural name in its preferred version.

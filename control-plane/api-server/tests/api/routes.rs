@@ -2,10 +2,11 @@
 
 use api_client::Verb;
 use api_machinery::{Kind, KindTable};
-use features::Features;
+use api_server::MemoryStore;
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
-use crate::server::start;
+use crate::server::{start, start_at};
 
 const VERBS: [Verb; 5] = [Verb::Get, Verb::Post, Verb::Put, Verb::Patch, Verb::Delete];
 const NO_ROUTE: (u16, &str) = (404, "the server could not find the requested resource");
@@ -112,4 +113,24 @@ async fn delete_with_a_body_of_another_kind_is_rejected() {
         assert_eq!(server.delete(&path, &created).await.err().map(|status| status.code), Some(400), "{path}");
     }
     server.delete(&format!("{all}/a"), &json!({"kind": "DeleteOptions"})).await.expect("still there");
+}
+
+#[tokio::test]
+async fn unknown_resource_outside_the_built_in_apis_is_plain_text_before_kubernetes_1_38() {
+    for (version, is_text) in [(KubernetesVersion::V1_37, true), (KubernetesVersion::V1_38, false)] {
+        let server = start_at(version, &MemoryStore::default()).await;
+        for (path, is_text) in [("/apis/a.example/v1/things", is_text), ("/apis/apps/v1/things", false)] {
+            let (head, _) = server.http(&format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n")).await;
+            assert!(head.starts_with("HTTP/1.1 404 "), "{head}");
+            assert_eq!(head.contains("text/plain"), is_text, "{version} {path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn created_object_of_a_built_in_kind_begins_with_its_kind() {
+    let server = start().await;
+    let map = json!({"apiVersion": "v1", "metadata": {"name": "a"}, "kind": "ConfigMap"});
+    let created = server.post("/api/v1/namespaces/default/configmaps", &map).await.expect("created");
+    assert!(created.to_string().starts_with(r#"{"kind":"ConfigMap","apiVersion":"v1","#), "{created}");
 }

@@ -47,7 +47,7 @@ impl Form {
             return Ok(metadata_only(object, version));
         }
         let stored = codec::decode(stored)?;
-        let Shape::Table(_) = self.shape else {
+        let Shape::Table(version) = self.shape else {
             let served = self.served(stored);
             return Ok(match self.shape {
                 Shape::Metadata(version) => metadata_only(served, version),
@@ -57,7 +57,7 @@ impl Form {
         };
         let served = self.conversion.as_ref().map(|_| self.served(stored.clone()));
         let served = served.as_ref().unwrap_or(&stored);
-        let mut row = table::row(&self.columns, &stored, served, self.include, self.now)?;
+        let mut row = table::row(&self.columns, [&stored, served], version, self.include, self.now)?;
         if let Some(default) = &self.only_default
             && default != stored.name()
         {

@@ -4,8 +4,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
 
 use api_machinery::{
-    AGGREGATED_V2, AGGREGATED_V2BETA1, Status, aggregated_api, aggregated_apis, api_group, api_group_list,
-    api_resource_list, api_versions,
+    AGGREGATED_V2, Status, aggregated_api, aggregated_apis, api_group, api_group_list, api_resource_list, api_versions,
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +21,7 @@ use crate::handlers::Core;
 pub(super) fn api(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
     let served = core.registry.snapshot();
     match (rest, cx.accepted.shape) {
-        ("", Shape::Discovery(version)) => aggregated(core, cx, "/api", version),
+        ("", Shape::Discovery) => aggregated(core, cx, "/api"),
         ("", _) => document(cx, Some(api_versions(&core.settings.advertise_address.to_string()))),
         (version, _) => document(cx, api_resource_list(&served.table, "", version)),
     }
@@ -32,7 +31,7 @@ pub(super) fn apis(core: &Core, cx: &Context, rest: &str) -> Result<Response, St
     let served = core.registry.snapshot();
     let table = &served.table;
     match (rest, rest.split_once('/'), cx.accepted.shape) {
-        ("", _, Shape::Discovery(version)) => aggregated(core, cx, "/apis", version),
+        ("", _, Shape::Discovery) => aggregated(core, cx, "/apis"),
         ("", ..) => {
             let mut groups = value(api_group_list(table))?;
             core.aggregator.add_groups(&mut groups);
@@ -46,10 +45,6 @@ pub(super) fn apis(core: &Core, cx: &Context, rest: &str) -> Result<Response, St
     }
 }
 
-fn form(version: &str) -> &'static str {
-    if version == "v2beta1" { AGGREGATED_V2BETA1 } else { AGGREGATED_V2 }
-}
-
 fn value(document: impl Serialize) -> Result<Value, Status> {
     serde_json::to_value(document).map_err(Status::internal_error)
 }
@@ -60,12 +55,12 @@ fn document(cx: &Context, document: Option<impl Serialize>) -> Result<Response, 
 }
 
 /// Serves the aggregated discovery document, with an ETag so that clients can cache it.
-fn aggregated(core: &Core, cx: &Context, path: &str, version: &str) -> Result<Response, Status> {
+fn aggregated(core: &Core, cx: &Context, path: &str) -> Result<Response, Status> {
     let (state, served) = (core.aggregator.state(), core.registry.snapshot());
-    let document = served.document_at(state, &format!("{path} {version}"), |served| {
+    let document = served.document_at(state, path, |served| {
         let mut document = value(match path {
-            "/api" => aggregated_api(&served.table, form(version)),
-            _ => aggregated_apis(&served.table, form(version)),
+            "/api" => aggregated_api(&served.table, AGGREGATED_V2),
+            _ => aggregated_apis(&served.table, AGGREGATED_V2),
         })?;
         if path == "/apis" {
             core.aggregator.add_groups(&mut document);
@@ -79,8 +74,8 @@ fn aggregated(core: &Core, cx: &Context, path: &str, version: &str) -> Result<Re
     } else {
         Response::json(StatusCode::OK, document.body)
     };
-    let content_type = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
-    for (name, text) in [(ETAG, tag.as_str()), (http::header::CONTENT_TYPE, &content_type), (VARY, "Accept")] {
+    let content_type = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    for (name, text) in [(ETAG, tag.as_str()), (http::header::CONTENT_TYPE, content_type), (VARY, "Accept")] {
         if let Ok(value) = HeaderValue::from_str(text) {
             response.headers.insert(name, value);
         }

@@ -140,6 +140,9 @@ async fn insert(
     prepare::create(resource, &mut object, cx.origin.uid())?.into_iter().for_each(|sentence| cx.warn(sentence));
     cx.origin.restore_state(&mut object);
     resource.forget_empty(&mut object, &empty);
+    if !resource.kind.is_custom() {
+        put_kind_first(&mut object);
+    }
     attributes.name = object.name().to_owned();
     let mut stored = admission_chain::show(&mut attributes, resource, object);
     let mut names = 1;
@@ -196,6 +199,15 @@ fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) ->
     match stored {
         Some(object) => object,
         None => attributes.object.get_or_insert_default(),
+    }
+}
+
+/// Begins the object with its kind, as upstream's built-in types do.
+fn put_kind_first(object: &mut Value) {
+    if let Some(fields) = object.as_object_mut()
+        && let Some((name, kind)) = fields.shift_remove_entry("kind")
+    {
+        fields.shift_insert(0, name, kind);
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) async fn run(
             return outcome;
         }
         cx.recorder.forget_warnings();
-        resource = find(core, &cx.info, cx.features).await?;
+        resource = find(core, &cx.info).await?;
     }
     run_on(core, cx, &resource, RequestBody::Ready(body)).await
 }

@@ -134,6 +134,9 @@ impl Patch {
     /// Returns 415 for an unsupported media type, and 400 for a body that does not parse.
     pub fn parse(content_type: &str, body: &[u8]) -> Result<(Self, Vec<StrictError>), Status> {
         match content_type {
+            "application/json-patch+json" if body.trim_ascii_start().starts_with(b"{") => Err(Status::bad_request(
+                "error decoding patch: json: cannot unmarshal object into Go value of type []handlers.jsonPatchOp",
+            )),
             "application/json-patch+json" => Ok((Self::Json(JsonPatch::parse(body)?), Vec::new())),
             "application/merge-patch+json" | "application/strategic-merge-patch+json" => {
                 let parsed =
