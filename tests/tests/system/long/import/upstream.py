@@ -39,7 +39,7 @@ def write(path, *documents):
 
 
 def configure():
-    kubeadm = {"apiVersion": "kubeadm.k8s.io/v1beta3"}
+    kubeadm = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
     write("kubeadm.yaml", {
         **kubeadm, "kind": "InitConfiguration", "localAPIEndpoint": {"advertiseAddress": ADDRESS}, "nodeRegistration": {"name": NODE},
     }, {
