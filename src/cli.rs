@@ -303,8 +303,9 @@ pub struct ServerArgs {
     #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,
     /// Disable a bundled component, and remove it unless it is a CRD: `local-storage` is the StorageClass `local`, `servicelb` the
-    /// addresses of LoadBalancer Services, `coredns` the cluster DNS. Use the same value on all masters.
-    #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',', help_heading = "Cluster")]
+    /// addresses of LoadBalancer Services, `coredns` the cluster DNS, `gateway-api-crd` the CRDs of --gateway-api. Any other name skips
+    /// that file or subfolder of the manifests. Use the same value on all masters.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = "Cluster")]
     pub disable: Vec<Component>,
     /// Controllers to run, by kube-controller-manager's names: `*` for all, NAME to enable one, -NAME to disable one, e.g.
     /// `*,-node-ipam-controller`. Use the same value on all masters.
@@ -366,13 +367,26 @@ pub struct ServerArgs {
     pub log: LogArgs,
 }
 
-/// A bundled component that `--disable` can turn off, under its name in k3s.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// What `--disable` turns off: a bundled component under its name in k3s, or a manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Component {
     LocalStorage,
     Servicelb,
     Coredns,
     GatewayApiCrd,
+    Manifest(String),
+}
+
+impl From<&str> for Component {
+    fn from(name: &str) -> Self {
+        match name {
+            "local-storage" => Self::LocalStorage,
+            "servicelb" => Self::Servicelb,
+            "coredns" => Self::Coredns,
+            "gateway-api-crd" => Self::GatewayApiCrd,
+            _ => Self::Manifest(name.to_owned()),
+        }
+    }
 }
 
 /// Flags of `xebec agent`.

@@ -5,6 +5,15 @@ kind: Namespace
 metadata:
   name: traefik
 ---
+# A cluster can reserve the system's priority classes for the namespaces that have a quota for them.
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: critical-pods, namespace: traefik}
+spec:
+  hard: {pods: "10k"}
+  scopeSelector:
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [system-cluster-critical]}]
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: traefik, namespace: traefik}

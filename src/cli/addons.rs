@@ -36,6 +36,15 @@ impl ServerArgs {
         })
     }
 
+    /// The items of `--disable` that name no component.
+    pub fn disabled_manifests(&self) -> Vec<String> {
+        let names = self.disable.iter().filter_map(|item| match item {
+            Component::Manifest(name) => Some(name.clone()),
+            _ => None,
+        });
+        names.collect()
+    }
+
     /// The manifests that the flags ask for, by name.
     pub fn bundled_manifests(&self) -> Vec<(&'static str, String)> {
         let mut manifests = match self.addons.ingress_controller {

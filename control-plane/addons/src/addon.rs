@@ -8,8 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Masters;
 use crate::folder::File;
-use crate::objects::ObjectId;
+use crate::objects::{JOB_KEY, ObjectId};
 use crate::prune_exemptions::Reason;
+
+/// What `applied` holds for a Job that an earlier version has listed, and may have run.
+pub const UNKNOWN: &str = "unknown";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -18,16 +21,17 @@ pub struct Addon {
     pub file: String,
     /// Each master's copy of the file, by the master's name.
     pub sources: BTreeMap<String, Source>,
-    /// The digest of the add-on's current manifest. It is empty, as is the field `manifest`, once the last master that had the file has
-    /// seen it being deleted.
+    /// The digest of the stored copy. It is empty, as is the field `manifest`, if there is none.
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
-    /// Whether the manifest file has disappeared from the manifests folder of the last master that had it, perhaps by accident. The stored
-    /// copy is then kept, but not applied. If the whole folder or the master has disappeared instead, the stored copy is still applied.
+    /// Whether the last master that had the file has seen it disappear. The stored copy is then not applied. If the whole folder or the
+    /// master has disappeared instead, the stored copy stays in effect.
     pub withdrawn: bool,
     /// The objects that may have been applied from this add-on's manifest, and that have not been pruned since.
     pub inventory: BTreeSet<ObjectId>,
+    /// The digest of the definition with which each object was last applied, by [`ObjectId::key`].
+    pub applied: BTreeMap<String, String>,
     /// The objects that no longer belong to the add-on's `inventory` but are not pruned, each with the reason. Only an administrator
     /// deletes them.
     pub held: BTreeSet<(ObjectId, Reason)>,
@@ -55,6 +59,8 @@ pub struct Source {
     digest: String,
     error: Option<String>,
     skipped: bool,
+    /// Whether the file is skipped because of `--disable`, and not because of a `.skip` file.
+    disabled: bool,
 }
 
 /// The identity of a master that reads its manifests folder and records the state of the files in the cluster.
@@ -71,8 +77,8 @@ pub fn is_bundled(file: &str) -> bool {
 }
 
 impl Addon {
-    /// Records the state of this add-on's `file` in one master's manifests folder. The most recently edited file becomes the add-on's
-    /// manifest. A master's copy that differs from the manifest in effect but was not edited does not replace it.
+    /// Records the state of this add-on's `file` in one master's manifests folder. The file replaces the stored copy if it differs from
+    /// what this master last recorded, or if no copy is in effect. Nothing can tell the age of any other copy.
     pub fn observe(&mut self, observer: &Observer<'_>, file: Option<&File>) {
         let &Observer { master, folder, cluster_id, masters } = observer;
         if file == Some(&File::Changing) {
@@ -81,14 +87,16 @@ impl Addon {
         self.sources.retain(|name, _| name == master || masters.contains(name));
         let before = self.sources.remove(master).filter(|source| source.folder == folder);
         let Some(file) = file else {
-            self.withdrawn |= before.is_some() && self.sources.is_empty();
+            if before.is_some() && self.sources.is_empty() {
+                self.withdrawn = true;
+                self.removed.clear();
+            }
             // A flag can only be dropped by a restart.
             if is_bundled(&self.file) && before.is_some_and(|source| source.cluster_id == cluster_id) {
                 self.confirm_removal(&self.inventory.clone(), cluster_id);
             }
             return;
         };
-        self.withdrawn = false;
         let mut source = Source {
             folder: folder.to_owned(),
             cluster_id,
@@ -98,7 +106,10 @@ impl Addon {
         match file {
             File::Read(manifest) => {
                 let is_edit = !source.digest.is_empty() && source.digest != manifest.digest;
-                if manifest.digest != self.digest && (is_edit || self.in_effect_on().is_none()) {
+                let is_vacant = std::mem::take(&mut self.withdrawn)
+                    || self.digest.is_empty()
+                    || is_bundled(&self.file) && self.in_effect_on().is_none();
+                if manifest.digest != self.digest && (is_edit || is_vacant) {
                     self.digest.clone_from(&manifest.digest);
                     self.manifest = manifest.compressed.clone();
                 }
@@ -108,8 +119,8 @@ impl Addon {
                 source.digest.clone_from(&manifest.digest);
             }
             File::Broken(error) | File::Unreadable(error) => source.error = Some(error.clone()),
-            File::Skipped | File::Changing => {
-                source.skipped = true;
+            File::Skipped | File::Disabled | File::Changing => {
+                (source.skipped, source.disabled) = (true, *file == File::Disabled);
                 self.removed.clear();
             }
         }
@@ -134,9 +145,20 @@ impl Addon {
         }
     }
 
-    /// Returns whether the file was deliberately deleted on the last master that had it. A bundled manifest has no file.
+    /// Returns whether the file was deleted on the last master that had it. A bundled manifest has no file.
     pub fn is_deleted(&self) -> bool {
-        self.sources.is_empty() && self.digest.is_empty() && !is_bundled(&self.file)
+        self.sources.is_empty() && (self.withdrawn || self.digest.is_empty()) && !is_bundled(&self.file)
+    }
+
+    /// Forgets how the objects were applied that the add-on no longer has. It remembers Jobs, which may have ended and gone, so that they
+    /// do not run again when their file returns. For that it needs no stored copy.
+    pub fn forget_former_objects(&mut self) {
+        let keys: BTreeSet<_> =
+            self.inventory.iter().chain(self.held.iter().map(|(id, _)| id)).map(ObjectId::key).collect();
+        self.applied.retain(|key, _| key.starts_with(JOB_KEY) || keys.contains(key));
+        if self.sources.is_empty() && keys.is_empty() {
+            (self.digest, self.manifest) = Default::default();
+        }
     }
 
     pub fn has(&self, id: &ObjectId) -> bool {
@@ -145,12 +167,6 @@ impl Addon {
 
     pub fn is_removal_confirmed(&self, id: &ObjectId, cluster_id: u64) -> bool {
         self.removed_in == cluster_id && self.removed.contains(id)
-    }
-
-    /// Returns whether the add-on is waiting for a master to store its copy of the manifest file in the cluster. That happens when the copy
-    /// that was in effect has been deleted on its master, while another master still has the file.
-    pub fn awaits_another_copy(&self) -> bool {
-        !self.sources.is_empty() && self.in_effect_on().is_none()
     }
 
     /// Returns the name of a master whose copy of the add-on's manifest file has the same content as the version that the cluster currently
@@ -164,37 +180,44 @@ impl Addon {
         self.sources.values().any(|source| source.skipped)
     }
 
+    pub fn has_skip_file(&self) -> bool {
+        self.sources.values().any(|source| source.skipped && !source.disabled)
+    }
+
+    /// Returns whether masters have the file, but none has it as it is stored.
+    pub fn has_only_other_copies(&self) -> bool {
+        !self.sources.is_empty() && self.in_effect_on().is_none()
+    }
+
     pub fn is_broken(&self) -> bool {
         self.sources.values().any(|source| source.error.is_some())
     }
 
     /// Returns whether the add-on's record holds nothing that must be kept: no master has a copy of its file, and it tracks no objects.
     pub fn is_gone(&self) -> bool {
-        self.sources.is_empty() && self.inventory.is_empty() && self.held.is_empty()
+        self.sources.is_empty() && self.inventory.is_empty() && self.held.is_empty() && self.applied.is_empty()
     }
 
     /// Returns a message for each problem with the add-on's manifest file on the masters: no master has it, one cannot read it, or one's
     /// copy differs from the copy that is applied.
     pub fn problems(&self) -> Vec<String> {
-        let is_missing = self.sources.is_empty() && !self.digest.is_empty();
-        if is_missing && !self.withdrawn {
+        if self.sources.is_empty() && !self.digest.is_empty() && !self.withdrawn {
             let secret = crate::secrets::name(&self.file);
             return vec![format!(
-                "no master has it any more, so its stored copy is applied; put it back, or delete the Secret kube-system/{secret} to leave its objects unmanaged"
+                "no master has it any more, so its stored copy is in effect; put it back, or delete the Secret kube-system/{secret} to leave its objects unmanaged"
             )];
-        }
-        if is_missing && !self.held.is_empty() {
-            return vec![
-                "no master has it any more, and its objects were kept; put it back, or delete the objects that `xebec status` lists".into(),
-            ];
         }
         let problems = self.sources.iter().filter_map(|(master, source)| {
             if let Some(error) = &source.error {
                 return Some(format!("cannot be read on {master}, so nothing is pruned: {error}"));
             }
-            let applied = self.in_effect_on().filter(|_| !self.is_skipped())?;
-            (source.digest != self.digest)
-                .then(|| format!("differs on {master} from the copy on {applied}, which is applied"))
+            let stored = self.in_effect_on().map_or("the stored copy".into(), |other| format!("the copy on {other}"));
+            (source.digest != self.digest && !self.is_skipped()).then(|| {
+                format!(
+                    "differs on {master} from {stored}, which is in effect; replace or delete the file there, or, to apply it, \
+                     change any of its objects, for instance by an annotation"
+                )
+            })
         });
         problems.collect()
     }
@@ -228,7 +251,11 @@ mod tests {
             ("a1 b-", "1", 0),
             ("a2 b1", "2", 1),
             ("a1 b1 b2 a1", "2", 1),
-            ("a1 b2 a- b2", "2", 0),
+            ("a1 b2 a- b2", "1", 1),
+            ("a1 b2 a- b3", "3", 0),
+            ("a1 b1 a- b- b2", "2", 0),
+            ("a1 a- a! a2", "2", 0),
+            ("a1 A2", "1", 1),
             ("a1 b1 a-", "1", 0),
             ("a1 b1 a- b-", "1", 0),
             ("a1 a!", "1", 1),
@@ -237,7 +264,7 @@ mod tests {
             ("a1 a- a1 A-", "1", 1),
             // x was removed from the cluster.
             ("x1 a-", "1", 1),
-            ("x1 a2", "2", 0),
+            ("x1 a2", "1", 1),
         ] {
             let mut addon = Addon::default();
             steps.split(' ').for_each(|step| observe(&mut addon, step));

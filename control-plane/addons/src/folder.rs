@@ -25,6 +25,8 @@ pub enum File {
     Unreadable(String),
     /// The file is skipped because `NAME.skip` exists, as in k3s.
     Skipped,
+    /// The file is skipped because `--disable` names it.
+    Disabled,
     /// The file has changed since the previous scan.
     Changing,
 }
@@ -73,14 +75,15 @@ impl Folder {
         Ok(Self { path: path.to_owned(), id: fs::read_to_string(id_file)?, files: BTreeMap::new() })
     }
 
-    /// Scans the folder again, and returns its current state.
-    pub fn scan(mut self) -> io::Result<Self> {
+    /// Scans the folder again, and returns its current state. It does not read the files that `disabled` names.
+    pub fn scan(mut self, disabled: &[String]) -> io::Result<Self> {
         let mut before = std::mem::take(&mut self.files);
         for path in list(&self.path, MAX_DEPTH)? {
             let name = path.strip_prefix(&self.path).unwrap_or(&path).display().to_string();
             let stamp = stamp_of(&path);
             let file = match before.remove(&name).filter(|known| known.stamp == stamp).map(|known| known.file) {
                 _ if self.path.join(format!("{name}.skip")).exists() => File::Skipped,
+                _ if disabled.iter().any(|item| is_named(&name, item)) => File::Disabled,
                 None => File::Changing,
                 Some(file @ (File::Read(_) | File::Broken(_))) => file,
                 Some(_) => match read(&path) {
@@ -119,6 +122,12 @@ fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(files)
+}
+
+/// Returns whether an item of `--disable` names the file. As in k3s, that is its name without the extension, or a folder that it is in.
+pub fn is_named(file: &str, item: &str) -> bool {
+    Path::new(file).file_stem().is_some_and(|stem| stem == item)
+        || file.strip_prefix(item).is_some_and(|rest| rest.starts_with('/'))
 }
 
 fn is_manifest(path: &Path) -> bool {

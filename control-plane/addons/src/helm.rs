@@ -11,8 +11,11 @@ mod error;
 mod guard;
 mod hooks;
 mod inputs;
+mod k3s;
 mod program;
+mod record;
 mod release;
+mod rendered;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -27,12 +30,13 @@ use tokio::time::timeout;
 
 use crate::Config;
 use chart::Charts;
-pub use chart::RECORD;
+pub use record::RECORD;
 
 pub const GROUP: &str = "helm.cattle.io";
-/// The number of HelmCharts that are synced concurrently. It is two, because one chart's Helm hook may wait for the pod network that
-/// another chart installs.
-const WORKERS: usize = 2;
+/// The number of HelmCharts that are synced concurrently, which bounds the Helm processes. Most of them only wait for a hook.
+const WORKERS: usize = 8;
+/// The number of those that may not have written their revision yet. Downloading and rendering a chart take most of Helm's memory.
+const STARTING: usize = 2;
 /// How often each HelmChart is reconciled again, to detect changes in the Secrets that it refers to and in its Helm release.
 const RESYNC: Duration = Duration::from_secs(30);
 /// How often a master checks whether the `helm` program has been installed, as long as the HelmChart CRDs do not exist.

@@ -1,10 +1,11 @@
-//! addons: applies the manifests in `DATA_DIR/server/manifests`, repairs their objects, and prunes the objects that were removed from them.
+//! addons: applies each object of the manifests in `DATA_DIR/server/manifests` when its definition changes, and prunes the objects that
+//! an edit has removed.
 //!
 //! Every master reads its own folder (`folder`, `manifest`) and publishes what changed there (`publish`) in one Secret for each file
 //! (`addon`, `secrets`). Only the leader applies the manifests (`reconcile`), so masters whose folders differ do not overwrite each other's
-//! objects (docs/adr/0094).
+//! objects (docs/adr/0094). Only the objects of bundled manifests are restored when somebody else changes them.
 //!
-//! An object is deleted only if a master saw it being removed from a manifest (`removals`), an add-on created it, and its deletion would
+//! An object is deleted only if a master saw an edit remove it from a manifest (`removals`), an add-on created it, and its deletion would
 //! lose no data (`prune`). Any other object is left for the administrator to delete (`held`). The releases of HelmCharts (`helm`) follow
 //! the same rule.
 
@@ -23,6 +24,7 @@ mod publish;
 mod reconcile;
 mod rejection;
 mod removals;
+mod rollback;
 mod secrets;
 mod traefik;
 
@@ -41,7 +43,9 @@ use tokio_util::sync::CancellationToken;
 
 pub use gateway_api::{GATEWAY_CRDS, GatewayCrdsError, read_gateway_crds};
 pub use helm::HelmConfig;
+pub use objects::FIELD_MANAGER;
 pub use prune_exemptions::{HeldBack, held_back};
+pub use rollback::{EnforcedManifest, enforced_after_rollback};
 pub use secrets::TYPE as SECRET_TYPE;
 pub use traefik::{TRAEFIK, TRAEFIK_GATEWAY, TRAEFIK_WITH_GATEWAY};
 
@@ -54,6 +58,8 @@ pub struct Config {
     /// The bundled manifests that command-line flags enable. Each entry holds the flag's name, including its dashes, and the manifest's
     /// text. They are treated like files in the manifests folder.
     pub bundled: Vec<(&'static str, String)>,
+    /// The manifests that `--disable` names, each by its file's name without the extension, or by a subfolder.
+    pub disabled: Vec<String>,
     /// This master's name.
     pub name: String,
     /// The id of the datastore, which changes with every restore.

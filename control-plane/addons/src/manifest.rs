@@ -1,7 +1,5 @@
 //! Parses the text of a manifest file into objects, and compresses them for storage. It does no I/O.
 
-mod head;
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read};
@@ -16,9 +14,6 @@ use sha2::{Digest, Sha256};
 
 use crate::objects::ObjectId;
 
-/// The annotation whose value `keep` stops Helm from deleting an object. An upgrade reads it from the live object, and `helm uninstall`
-/// from the manifest.
-pub const RESOURCE_POLICY: &str = "helm.sh/resource-policy";
 /// The maximum size of a manifest file, and of its objects as JSON.
 pub const MAX_BYTES: u64 = 32 << 20;
 /// The maximum size of a compressed manifest. A Secret holds 1 MiB, and the list of objects needs part of that.
@@ -91,28 +86,6 @@ impl Manifest {
     }
 }
 
-/// Parses the YAML that Helm has rendered into objects. Duplicate keys are accepted here, although they are an error in a manifest file.
-/// Helm also accepts YAML that is not valid, and of such a document only the type and the metadata are read.
-/// The items of a list lose their resource policy, because `helm uninstall` reads only that of the whole document.
-pub fn rendered(text: &str) -> Result<Vec<Value>, ManifestError> {
-    let mut objects = Vec::new();
-    for (line, document) in documents(text) {
-        let value = api_server::parse_yaml_leniently(document)
-            .or_else(|error| head::read(document).ok_or(ManifestError::Syntax(error.to_string())))?;
-        if [value.name(), value.namespace()].contains(&".inf") {
-            return Err(ManifestError::Syntax(format!("the name in line {line} looks like a number")));
-        }
-        if !value.kind().is_empty() {
-            let (first, is_kept) = (objects.len(), value.annotation(RESOURCE_POLICY) == Some("keep"));
-            collect(line, value, &mut objects)?;
-            for object in objects.iter_mut().skip(first).filter(|_| !is_kept) {
-                object.remove_field(&["metadata", "annotations", RESOURCE_POLICY]);
-            }
-        }
-    }
-    Ok(objects)
-}
-
 pub fn digest(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }
@@ -128,7 +101,7 @@ pub fn decompress(compressed: &[u8]) -> io::Result<Vec<Value>> {
 
 /// Splits YAML text into its documents, and returns each with the number of its first line. Documents that contain only comments are left
 /// out.
-fn documents(text: &str) -> Vec<(usize, &str)> {
+pub fn documents(text: &str) -> Vec<(usize, &str)> {
     let (mut documents, mut first, mut start, mut at) = (Vec::new(), 1, 0, 0);
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         if matches!(line.split(char::is_whitespace).next(), Some("---" | "...")) {
@@ -171,7 +144,8 @@ fn first_line(error: impl fmt::Display) -> String {
     text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
-fn collect(line: usize, mut value: Value, objects: &mut Vec<Value>) -> Result<(), ManifestError> {
+/// Adds the object in `value` to `objects`, or the items of a list.
+pub fn collect(line: usize, mut value: Value, objects: &mut Vec<Value>) -> Result<(), ManifestError> {
     if let Some(kind) = value.kind().strip_suffix("List").map(str::to_owned)
         && matches!(value.get("items"), Some(Value::Array(_) | Value::Null))
     {
@@ -204,7 +178,7 @@ fn normalize(line: usize, mut object: Value) -> Result<Value, ManifestError> {
         return Err(ManifestError::Missing { line, field });
     }
     object.map_mut(&["metadata"]).retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
-    // A controller fills them in: healing them would revoke the role's permissions each time.
+    // A controller fills them in: applying them would revoke the role's permissions for a moment.
     if object.kind() == "ClusterRole" && object["aggregationRule"].is_object() {
         object.remove_field(&["rules"]);
     }
@@ -236,14 +210,6 @@ mod tests {
         ] {
             assert_eq!(Manifest::parse(&text).unwrap().digest, plain.digest, "{text}");
         }
-    }
-
-    #[test]
-    fn resource_policy_of_an_item_in_a_rendered_list_is_ignored() {
-        let kept = r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "annotations": {"helm.sh/resource-policy": "keep"}}}"#;
-        let objects = rendered(&format!("{kept}\n---\nkind: List\nitems:\n- {kept}")).unwrap();
-        let policies: Vec<_> = objects.iter().map(|object| object.annotation(RESOURCE_POLICY)).collect();
-        assert_eq!(policies, [Some("keep"), None]);
     }
 
     #[test]

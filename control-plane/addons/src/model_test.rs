@@ -3,7 +3,8 @@
 //!
 //! The files and the API server are real, and time is virtual. `ADDON_SEEDS=100` runs more seeds.
 
-mod cluster;
+mod changes;
+pub mod cluster;
 mod examples;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,7 +212,7 @@ impl World {
                 self.restore(self.cluster.snapshot().await).await;
             }
         }
-        matches!(step, Step::Write | Step::WriteAfterSyntaxError | Step::Delete) && !self.files.is_empty()
+        matches!(step, Step::Write | Step::WriteAfterSyntaxError)
     }
 
     /// Lets time pass, holds a leader election at a random moment, and then compares the cluster's objects with the model.

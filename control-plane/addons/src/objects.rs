@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::addon::is_bundled;
 use crate::gateway_api::{self, GATEWAY_CRDS};
+use crate::manifest::digest;
 use crate::rejection;
 
 /// The annotation that names an object's manifest file. An object without it is never pruned.
@@ -21,6 +22,8 @@ const CREATED: &str = "xebec.io/addon-created";
 pub const FIELD_MANAGER: &str = "xebec-addons";
 /// The number of objects in one response of a list.
 const PAGE: usize = 50;
+/// The start of the key of every Job.
+pub const JOB_KEY: &str = "job-";
 pub const CRD: &str = "CustomResourceDefinition";
 
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +51,8 @@ pub enum ObjectError {
     Rejected(String),
     #[error("it belongs to another installation, and was left alone; remove that installation or this flag")]
     Foreign,
+    #[error("it is being deleted, and is created again afterwards")]
+    Terminating,
 }
 
 impl From<Status> for ObjectError {
@@ -88,6 +93,16 @@ impl ObjectId {
         })
     }
 
+    /// Returns a short text that stands for this id in an add-on's record. Later versions must compute the same.
+    pub fn key(&self) -> String {
+        let Self { group, kind, namespace, name } = self;
+        format!("{}{}", if self.is_job() { JOB_KEY } else { "" }, digest(&format!("{group}/{kind}/{namespace}/{name}")))
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.group == "batch" && self.kind == "Job"
+    }
+
     /// Returns whether the object is a custom resource.
     pub fn is_custom(&self) -> bool {
         static BUILT_IN: LazyLock<KindTable> = LazyLock::new(KindTable::all);
@@ -126,8 +141,10 @@ pub struct Object {
     /// namespaced.
     pub id: ObjectId,
     api_version: String,
-    body: Bytes,
-    /// The resourceVersion that the object had after it was last applied.
+    pub body: Bytes,
+    /// The digest of the object's definition. Later versions must compute the same, or they would apply every object again.
+    pub digest: String,
+    /// The resourceVersion that the object of a bundled manifest had after it was last applied.
     applied: Option<String>,
 }
 
@@ -141,12 +158,8 @@ impl Object {
             value.map_mut(&["metadata", "annotations"]).shift_remove(annotation);
         }
         value.sort_all_objects();
-        Self { id, api_version, body: value.to_string().into(), applied: None }
-    }
-
-    /// Returns whether two definitions of an object have the same content.
-    pub fn equals(&self, other: &Self) -> bool {
-        self.body == other.body
+        let body = value.to_string();
+        Self { id, api_version, digest: digest(&body), body: body.into(), applied: None }
     }
 
     /// Returns whether this manifest object could be the object `id`. It is for an object whose kind the API server does not serve: its
@@ -247,17 +260,20 @@ impl Api {
         }))
     }
 
-    async fn resource_in_any_version(&mut self, group: &str, kind: &str) -> Result<Option<Resource>, Status> {
+    /// Returns the resource of a kind in each version that serves it, with the preferred one first.
+    async fn resources(&mut self, group: &str, kind: &str) -> Result<Vec<Resource>, Status> {
         if group.is_empty() {
-            return self.resource("v1", kind).await;
+            return Ok(Vec::from_iter(self.resource("v1", kind).await?));
         }
-        let group = self.discover(&format!("/apis/{}", escape(group))).await?.clone();
+        let (group, mut found) = (self.discover(&format!("/apis/{}", escape(group))).await?.clone(), Vec::new());
         for version in group.list(&["versions"]) {
-            if let Some(resource) = self.resource(version.text(&["groupVersion"]), kind).await? {
-                return Ok(Some(resource));
+            match self.resource(version.text(&["groupVersion"]), kind).await {
+                Ok(resource) => found.extend(resource),
+                Err(status) if found.is_empty() => return Err(status),
+                Err(_) => {}
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// Returns the API path at which the object is applied. Fails if the API does not serve the object's kind.
@@ -277,7 +293,7 @@ impl Api {
         Ok(resource.path(&mut object.id))
     }
 
-    /// Applies the object, unless it is unchanged since the last apply. Returns whether the apply changed it.
+    /// Applies the object, and returns whether that has changed it. That of a bundled manifest is left out while nobody has touched it.
     pub async fn apply(&self, file: &str, path: &str, object: &mut Object) -> Result<bool, ObjectError> {
         let live: Value = match self.get(path).await {
             Ok(live) if Some(resource_version(&live)?) == object.applied => return Ok(false),
@@ -308,7 +324,11 @@ impl Api {
             // Somebody else has created it since it was read.
             applied = self.patch(file, path, &body, false).await?;
         }
-        object.applied = Some(applied.resource_version().to_owned());
+        if is_bundled(file) {
+            object.applied = Some(applied.resource_version().to_owned());
+        } else if applied.is_being_deleted() {
+            return Err(ObjectError::Terminating);
+        }
         Ok(applied.resource_version() != live.resource_version())
     }
 
@@ -330,21 +350,23 @@ impl Api {
 
     /// Fetches the object from the API. Returns its API path and its content, or `None` if it does not exist.
     pub async fn find(&mut self, id: &ObjectId) -> Result<Option<(String, Value)>, Status> {
-        let Some(resource) = self.resource_in_any_version(&id.group, &id.kind).await? else {
-            return Ok(None);
-        };
-        let path = resource.path(&mut id.clone());
-        let live = match self.get_json(&path).await {
-            // An ownerReference may have an invalid name, or a kind that cannot be read.
-            Err(status) if [400, 405].contains(&status.code) => Value::Null,
-            live => live?,
-        };
-        Ok((!live.is_null()).then_some((path, live)))
+        let mut outcome = Ok(None);
+        for resource in self.resources(&id.group, &id.kind).await? {
+            let path = resource.path(&mut id.clone());
+            match self.get_json(&path).await {
+                // The conversion webhook may be down. The version in which the object is stored needs none.
+                Err(status) if status.code == 500 => outcome = Err(status),
+                // An ownerReference may have an invalid name, or a kind that cannot be read.
+                Err(status) if [400, 405].contains(&status.code) => return Ok(None),
+                live => return live.map(|live| (!live.is_null()).then_some((path, live))),
+            }
+        }
+        outcome
     }
 
     /// Visits the objects of a kind in all namespaces.
     pub async fn for_each(&mut self, group: &str, kind: &str, mut visit: impl FnMut(&Value)) -> Result<(), Status> {
-        let Some(Resource { prefix, plural, .. }) = self.resource_in_any_version(group, kind).await? else {
+        let Some(Resource { prefix, plural, .. }) = self.resources(group, kind).await?.into_iter().next() else {
             return Ok(());
         };
         let mut token = String::new();
@@ -373,7 +395,14 @@ mod tests {
         let object = |annotations: Value| Object::new(json!({"metadata": {"annotations": annotations}}));
         let exported =
             object(json!({"xebec.io/helm-release": "{}", "deployment.kubernetes.io/revision": "1", "own": "a"}));
-        assert!(exported.equals(&object(json!({"own": "a"}))));
-        assert!(!exported.equals(&object(json!({}))));
+        assert_eq!(exported.digest, object(json!({"own": "a"})).digest);
+        assert_ne!(exported.digest, object(json!({})).digest);
+    }
+
+    #[test]
+    fn stored_key_and_digest_of_an_object_never_change() {
+        let job =
+            Object::new(json!({"kind": "Job", "apiVersion": "batch/v1", "metadata": {"namespace": "a", "name": "b"}}));
+        assert_eq!([job.id.key(), job.digest], ["job-295ea2eaae75d459", "cbc61e694d6ec9cc"]);
     }
 }

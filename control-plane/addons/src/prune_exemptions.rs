@@ -14,7 +14,8 @@ pub enum Reason {
     OwnsData,
     Finalizer,
     ConfiguresChart,
-    CustomResource,
+    #[serde(alias = "customResource")]
+    FileDeleted,
     /// The object is not pruned because its manifest file may be missing or incomplete by accident. Unknown reasons that later Xebec
     /// versions have written are also read as this variant.
     #[serde(other)]
@@ -29,7 +30,7 @@ impl Reason {
             Self::OwnsData => "it owns a volume claim or other data",
             Self::Finalizer => "its finalizer may delete data",
             Self::ConfiguresChart => "deleting it before its HelmChart would change the release's values",
-            Self::CustomResource => "its file was deleted, and its operator may delete data with it",
+            Self::FileDeleted => "its file was deleted",
             Self::Unconfirmed => "its file may be missing or incomplete by accident",
         }
     }

@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use crate::Config;
 use crate::addon::{Addon, Observer};
-use crate::folder::{File, Folder};
+use crate::folder::{File, Folder, is_named};
 use crate::gateway_api::GATEWAY_CRDS;
 use crate::manifest::Manifest;
 use crate::objects::CRD;
@@ -42,6 +42,9 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
     loop {
         match scan(config, last.clone()).await {
             Ok(folder) => {
+                if last.is_none() {
+                    warn_of_unknown_names(config, &folder);
+                }
                 removals.observe(&folder.files);
                 let mut files: BTreeMap<_, _> =
                     folder.files.iter().map(|(name, entry)| (name.as_str(), &entry.file)).collect();
@@ -61,6 +64,12 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
     }
 }
 
+fn warn_of_unknown_names(config: &Config, folder: &Folder) {
+    for item in config.disabled.iter().filter(|item| !folder.files.keys().any(|file| is_named(file, item))) {
+        tracing::warn!("--disable {item} has no effect: no component and no manifest of this master has that name");
+    }
+}
+
 /// Parses the bundled manifests. From the Gateway API's release it keeps only the CRDs, because the admission policy in that release would
 /// forbid the administrator to install other Gateway API CRDs.
 fn parse_bundled(texts: Vec<(&'static str, String)>) -> Vec<(&'static str, File)> {
@@ -72,8 +81,8 @@ fn parse_bundled(texts: Vec<(&'static str, String)>) -> Vec<(&'static str, File)
 }
 
 async fn scan(config: &Config, last: Option<Folder>) -> io::Result<Folder> {
-    let path = config.folder.clone();
-    spawn_blocking(move || last.map_or_else(|| Folder::open(&path), Ok)?.scan()).await?
+    let (path, disabled) = (config.folder.clone(), config.disabled.clone());
+    spawn_blocking(move || last.map_or_else(|| Folder::open(&path), Ok)?.scan(&disabled)).await?
 }
 
 async fn publish(
@@ -107,8 +116,6 @@ async fn publish(
         addon.observe(&observer, file);
         if let Some(removed) = removals.confirmed.get(&addon.file) {
             addon.confirm_removal(removed, config.cluster_id);
-            // The deletion of a file removes no custom resource, even if another master's copy, which lacks it, takes effect.
-            addon.removed.retain(|id| file.is_some() || !id.is_custom());
         }
         if addon != before
             && let Err(status) = secrets::save(client, &mut addon).await

@@ -1,4 +1,6 @@
-//! Reconciles the cluster's objects with the stored add-ons, and reports the problems that it cannot resolve. It runs on the leader.
+//! Applies and prunes the objects of the stored add-ons, and reports the problems that it cannot resolve. It runs on the leader.
+
+mod apply;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +9,7 @@ use api_client::{Client, EventRecorder, EventType, ObjectKey, Pacer};
 use health::Check;
 use tokio::time::{Instant, timeout};
 
-use crate::addon::{Addon, is_bundled};
+use crate::addon::Addon;
 use crate::objects::{Api, Object, ObjectId, is_managed};
 use crate::problems::{Problems, RETRY};
 use crate::prune::{Pruned, Pruner};
@@ -15,13 +17,11 @@ use crate::prune_exemptions::Reason;
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
 
-/// How often the objects of add-ons in the cluster are compared with what was applied.
-const HEAL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often failed objects are retried, and those of bundled manifests restored.
+const INTERVAL: Duration = Duration::from_secs(10);
 /// How long all manifests must be unchanged before anything is pruned, because an object may be moving to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
 const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
-/// The maximum number of objects that an Event names.
-const MAX_NAMED: usize = 5;
 
 pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
     let check = config.health.check("addons", FIX);
@@ -46,6 +46,7 @@ async fn lead(client: Client, config: &Config, stored: &mut Stored, check: &Chec
         pacer: Pacer::start(&config.health, "hot-loop-addons"),
         cluster_id: config.cluster_id,
         files: BTreeMap::new(),
+        unsaved: BTreeMap::new(),
         changed: Instant::now(),
         problems: Problems::default(),
     };
@@ -56,7 +57,7 @@ async fn lead(client: Client, config: &Config, stored: &mut Stored, check: &Chec
         }
         let has_new = reconciler.problems.report(&reconciler.events, check);
         let until_settled = PRUNE_DELAY.checked_sub(reconciler.changed.elapsed()).filter(|left| !left.is_zero());
-        let pause = if has_new { RETRY } else { until_settled.unwrap_or(HEAL_INTERVAL) };
+        let pause = if has_new { RETRY } else { until_settled.unwrap_or(INTERVAL) };
         let _ = timeout(pause, stored.changed()).await;
     }
 }
@@ -68,6 +69,8 @@ struct Reconciler {
     cluster_id: u64,
     events: EventRecorder,
     files: Files,
+    /// The entries of each add-on's `applied` that its Secret still lacks, by file name.
+    unsaved: BTreeMap<String, BTreeMap<String, String>>,
     /// When a manifest last changed.
     changed: Instant,
     problems: Problems,
@@ -75,8 +78,8 @@ struct Reconciler {
 
 /// The digest and the objects of each add-on, by file name.
 type Files = BTreeMap<String, (String, Vec<Object>)>;
-/// An add-on's object as a tuple: the name of its manifest file, its path in the API, and the object itself.
-type Located<'a> = (&'a str, String, &'a mut Object);
+/// An add-on's object as a tuple: the index of the add-on, the object's path in the API, and the object itself.
+type Located<'a> = (usize, String, &'a mut Object);
 
 impl Reconciler {
     async fn reconcile(&mut self, addons: Addons, stored: &Stored) {
@@ -86,19 +89,19 @@ impl Reconciler {
         let mut api = Api::new(self.client.clone());
         // What files ask for, and what they may ask for once its kind is served.
         let (mut wanted, mut unknown) = (BTreeSet::new(), Vec::new());
-        let mut located: Vec<Located<'_>> = Vec::new();
-        for (addon, (file, (_, objects))) in addons.iter_mut().zip(&mut files) {
+        let (mut located, mut current) = (Vec::<Located<'_>>::new(), BTreeMap::new());
+        for (at, (addon, (file, (_, objects)))) in addons.iter_mut().zip(&mut files).enumerate() {
             if addon.is_skipped() {
                 wanted.extend(addon.inventory.clone());
                 continue;
             }
-            let (mut own, mut ids) = (Vec::new(), Vec::new());
+            let mut ids = Vec::new();
             for object in objects {
                 match api.locate(object).await {
                     Ok(path) => {
                         wanted.insert(object.id.clone());
                         ids.push(object.id.clone());
-                        own.push((file.as_str(), path, object));
+                        located.push((at, path, object));
                     }
                     Err(error) => {
                         self.problems.add(file, format!("{}: {error}", object.id));
@@ -107,11 +110,11 @@ impl Reconciler {
                 }
             }
             // First, so that the next leader knows all that it may have to prune.
-            if self.update(addon, |addon| addon.inventory.extend(ids)).await {
-                located.extend(own);
+            if !self.update(addon, |addon| addon.inventory.extend(ids)).await {
+                current.insert(file.clone(), false);
             }
         }
-        self.apply(&api, located).await;
+        self.apply(&api, &mut addons, located, current).await;
         self.forget_released(&mut api, &mut addons, &wanted).await;
         let is_settled = self.changed.elapsed() >= PRUNE_DELAY && !stored.has_changed().unwrap_or(true);
         if is_settled && !addons.iter().any(Addon::is_broken) {
@@ -124,6 +127,7 @@ impl Reconciler {
                 self.problems.add(&addon.file, problem);
             }
         }
+        self.unsaved.retain(|file, _| files.contains_key(file));
         self.files = files;
     }
 
@@ -149,31 +153,6 @@ impl Reconciler {
         files
     }
 
-    async fn apply(&mut self, api: &Api, mut located: Vec<Located<'_>>) {
-        // The first definition of an object wins, so the administrator's files replace the objects of bundled manifests.
-        located.sort_by_key(|(file, _, object)| (object.id.rank(), is_bundled(file)));
-        let mut done = BTreeMap::<ObjectId, (&str, &Object)>::new();
-        let mut changed = BTreeMap::<&str, Vec<String>>::new();
-        for (file, path, object) in located {
-            let id = object.id.clone();
-            if let Some((first, other)) = done.get(&id) {
-                if !object.equals(other) && !is_bundled(file) {
-                    self.problems.add(file, format!("{id}: {first} already defines it differently"));
-                }
-                continue;
-            }
-            match api.apply(file, &path, object).await {
-                Ok(true) => changed.entry(file).or_default().push(id.to_string()),
-                Ok(false) => {}
-                Err(error) => self.problems.add(file, format!("{id}: {error}")),
-            }
-            done.insert(id, (file, object));
-        }
-        for (file, objects) in changed {
-            self.record(file, "Applied", format!("applied {}", abridged(&objects)));
-        }
-    }
-
     /// Deletes the objects that were applied from add-on manifest files and for which `is_wanted` now returns false. It skips the objects
     /// of files that were not applied completely, because such a file may be truncated.
     async fn prune(&mut self, api: &mut Api, addons: &mut [Addon], is_wanted: &(dyn Fn(&ObjectId) -> bool + Sync)) {
@@ -186,7 +165,7 @@ impl Reconciler {
         unwanted.sort();
         let (mut pruner, mut updated) = (Pruner::new(api), addons.to_vec());
         while let Some((_, id, at, doubt)) = unwanted.pop() {
-            let Addon { file, held, inventory, .. } = &mut updated[at];
+            let Addon { file, held, inventory, applied, .. } = &mut updated[at];
             let chart = ObjectId { kind: "HelmChart".into(), ..id.clone() };
             let has_left_with_chart =
                 id.kind == "HelmChartConfig" && !is_wanted(&chart) && addons.iter().any(|addon| addon.has(&chart));
@@ -208,9 +187,12 @@ impl Reconciler {
                 }
             }
             inventory.remove(&id);
+            if doubt.is_none() {
+                applied.remove(&id.key());
+            }
         }
         for (addon, mut updated) in addons.iter_mut().zip(updated) {
-            if !self.problems.has(&addon.file) && !addon.awaits_another_copy() {
+            if !self.problems.has(&addon.file) {
                 updated.removed.clear();
             }
             self.update(addon, |addon| *addon = updated).await;
@@ -221,8 +203,8 @@ impl Reconciler {
     /// been removed from each.
     fn doubt(&self, id: &ObjectId, addons: &[Addon]) -> Option<Reason> {
         addons.iter().filter(|addon| addon.has(id)).find_map(|addon| {
-            if id.is_custom() && addon.is_deleted() {
-                return Some(Reason::CustomResource);
+            if addon.is_deleted() {
+                return Some(Reason::FileDeleted);
             }
             let is_confirmed = addon.is_removal_confirmed(id, self.cluster_id) && !self.problems.has(&addon.file);
             (!is_confirmed).then_some(Reason::Unconfirmed)
@@ -256,26 +238,26 @@ impl Reconciler {
         }
     }
 
-    /// Applies `change` to the add-on's record, and returns whether the change was stored.
+    /// Applies `change` to the add-on's record, adds what was applied since it was saved, and returns whether that was stored.
     async fn update(&mut self, addon: &mut Addon, change: impl FnOnce(&mut Addon)) -> bool {
-        let before = addon.clone();
-        change(addon);
-        if *addon == before {
-            return true;
+        let mut changed = addon.clone();
+        changed.applied.extend(self.unsaved.get(&addon.file).cloned().unwrap_or_default());
+        change(&mut changed);
+        changed.forget_former_objects();
+        if changed != *addon {
+            let saving = secrets::save(&self.client, &mut changed);
+            if let Err(status) = self.pacer.run(ObjectKey::new("", &addon.file), saving).await {
+                self.problems.add(&addon.file, status.message);
+                return false;
+            }
         }
-        let saved = self.pacer.run(ObjectKey::new("", &addon.file), secrets::save(&self.client, addon)).await;
-        saved.map_err(|status| self.problems.add(&addon.file, status.message)).is_ok()
+        self.unsaved.remove(&addon.file);
+        *addon = changed;
+        true
     }
 
     fn record(&self, file: &str, reason: &str, message: String) {
         tracing::info!("add-on {file}: {message}");
         self.events.record_about(secrets::reference(file), EventType::Normal, reason, format!("{file}: {message}"));
-    }
-}
-
-fn abridged(objects: &[String]) -> String {
-    match objects.split_at(objects.len().min(MAX_NAMED)) {
-        (named, []) => named.join(", "),
-        (named, rest) => format!("{}, and {} more", named.join(", "), rest.len()),
     }
 }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::addon::Addon;
+use crate::addon::{Addon, UNKNOWN};
 use crate::manifest::digest;
 
 const NAMESPACE: &str = "kube-system";
@@ -71,12 +71,25 @@ fn own_name(secret: &[u8]) -> Option<String> {
 pub fn decode(secret: &[u8]) -> Option<Addon> {
     let secret: Value = serde_json::from_slice(secret).ok()?;
     let data = |key: &str| BASE64_STANDARD.decode(secret.text(&["data", key])).ok();
-    let addon = Addon {
+    let state: Value = serde_json::from_slice(&data("state.json")?).ok()?;
+    let has_digests = state.get("applied").is_some();
+    let mut addon = Addon {
         manifest: data("objects.json.gz")?.into(),
         resource_version: secret.resource_version().to_owned(),
-        ..serde_json::from_slice(&data("state.json")?).ok()?
+        ..serde_json::from_value(state).ok()?
     };
+    if !has_digests {
+        // Version 0.7 wrote it, which neither records nor keeps what was applied.
+        let jobs = addon.inventory.iter().filter(|id| id.is_job());
+        addon.applied = jobs.map(|id| (id.key(), UNKNOWN.to_owned())).collect();
+    }
     (secret["type"] == TYPE && secret.name() == name(&addon.file)).then_some(addon)
+}
+
+/// Returns whether the add-on's Secret is still the one that was read. The watch may lag behind a write.
+pub async fn is_current(client: &Client, addon: &Addon) -> Result<bool, Status> {
+    let stored = client.get::<Secret>(Some(NAMESPACE), &name(&addon.file)).await?;
+    Ok(stored.metadata.resource_version.as_ref() == Some(&addon.resource_version))
 }
 
 /// Saves the add-on to its Secret. Fails with 409 if another master has written the Secret since it was read.

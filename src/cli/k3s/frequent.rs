@@ -66,7 +66,7 @@ const SETTINGS: &[(u8, &str, Outcome)] = &[
 #[rustfmt::skip]
 const BORDER: &[(&str, Outcome)] = &[
     ("disable: [gateway-api-crd]", Works),
-    ("disable: [flannel]", Warns),
+    ("disable: [debug]", Works),
     ("no-deploy: traefik\nwith-node-id: true", Warns),
     ("kube-proxy-arg: [proxy-mode=ipvs, ipvs-scheduler=lc, conntrack-max-per-core=0, iptables-sync-period=1m]", Warns),
     ("kube-apiserver-arg: [feature-gates=EventedPLEG=true]", Warns),

@@ -134,7 +134,7 @@ fn k3s_flag_table_agrees_with_the_flags_that_xebec_server_has() {
         };
         named.into_iter().for_each(|flag| assert!(exists(split(flag).0), "{words}: there is no --{flag}"));
     }
-    for (words, _) in FLAGS.iter().filter(|(words, effect)| *words != "disable" && !matches!(effect, Effect::Same)) {
+    for (words, _) in FLAGS.iter().filter(|(_, effect)| !matches!(effect, Effect::Same)) {
         assert!(!exists(words), "{words} is a flag of Xebec");
     }
 }

@@ -28,6 +28,7 @@ pub(super) fn start(
     let config = addons::Config {
         folder: args.data_dir.join("server/manifests"),
         bundled: args.bundled_manifests(),
+        disabled: args.disabled_manifests(),
         name: resolved.node_name.clone(),
         cluster_id: store.status().cluster_id,
         masters: Box::new(move || names(store.clone()).boxed()),

@@ -1,4 +1,4 @@
-//! Tests that the folder of add-on manifests is applied, repaired and pruned, also if files are broken or masters differ.
+//! Tests that the folder of add-on manifests is applied and pruned, also if files are broken or masters differ.
 
 mod helm;
 mod ingress;
@@ -66,15 +66,15 @@ fn has_problem(kubectl: &Kubectl, text: &str) -> Result<()> {
 }
 
 #[test]
-fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
-    let mut cluster = Cluster::control_plane_and(&["--disable-helm-controller"])?;
+fn addon_manifests_are_applied_and_pruned() -> Result<()> {
+    let mut cluster = Cluster::control_plane_and(&["--disable-helm-controller", "--disable=debug"])?;
     let (kubectl, folder) = (cluster.kubectl()?, folder(cluster.data_dir())?);
     let all = ["a", "b", "c"].map(|name| config_map(name, &format!("{name}ä")));
     let notepad = format!("\u{feff}{}", all.concat().replace('\n', "\r\n"));
     fs::write(folder.join("My maps.YML"), Vec::from_iter(notepad.encode_utf16().flat_map(u16::to_le_bytes)))?;
     fs::write(folder.join("boats.yaml"), BOATS)?;
     fs::write(folder.join("chart.yaml"), CHART)?;
-    for ignored in ["off.yaml.skip", "off.yaml", ".hidden.yaml", "backup.yaml~"] {
+    for ignored in ["off.yaml.skip", "off.yaml", "debug.yaml", ".hidden.yaml", "backup.yaml~"] {
         fs::write(folder.join(ignored), config_map("ignored", "ignored"))?;
     }
     prints(&kubectl, MASTS, "3")?;
@@ -83,28 +83,21 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     let uid = || kubectl.run("get configmap c -o jsonpath={.metadata.uid}");
     let first = uid()?;
 
-    // What was read last is still healed while a file is half written, and while it is broken.
     let mut download = File::create(folder.join("My maps.YML"))?;
     download.write_all(all[0].as_bytes())?;
     has_problem(&kubectl, "still has it open for writing")?;
     download.write_all(b"  other: a: b")?;
     drop(download);
     has_problem(&kubectl, "line 7")?;
-    kubectl.run("delete configmap b")?;
     kubectl.run(r#"patch boat -n sea one --type=merge -p {"masts":1}"#)?;
     prints(&kubectl, VALUES, "aä bä cä")?;
-    prints(&kubectl, MASTS, "3")?;
 
-    let own =
-        "{\"apiVersion\": \"sea.example/v1\", \"kind\": \"Boat\", \"metadata\": {\"name\": \"own\"}, \"masts\": 2}";
-    kubectl.run_with("create --validate=false -f -", own)?;
     fs::write(folder.join("moved.yaml"), &all[2])?;
-    for file in ["My maps.YML", "boats.yaml"] {
-        fs::remove_file(folder.join(file))?;
-    }
-    prints(&kubectl, VALUES, "cä")?;
+    fs::write(folder.join("My maps.YML"), &all[0])?;
+    prints(&kubectl, VALUES, "aä cä")?;
+    fs::remove_file(folder.join("boats.yaml"))?;
     has_event(&kubectl, "kept Boat sea/one")?;
-    prints(&kubectl, MASTS, "2 3")?;
+    prints(&kubectl, MASTS, "1")?;
     let deletion = "delete -n sea Boat.sea.example/one";
     eventually("the custom resource is listed", WAIT_TIMEOUT, || {
         contains(&xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string()), deletion)
@@ -120,26 +113,33 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     cluster.spawn()?;
     has_problem(&kubectl, "moved.yaml: no master has it")?;
     ensure!(uid()? == first);
-    kubectl.run("delete configmap c")?;
-    prints(&kubectl, VALUES, "cä")?;
 
     // The file comes back, and leaves the folder while no master looks.
+    fs::write(folder.join("moved.yaml"), config_map("c", "stale"))?;
+    has_problem(&kubectl, "from the stored copy")?;
     fs::write(folder.join("moved.yaml"), config_map("c", "back"))?;
-    prints(&kubectl, VALUES, "back")?;
+    prints(&kubectl, VALUES, "aä back")?;
     cluster.kill()?;
     fs::remove_file(folder.join("moved.yaml"))?;
     cluster.spawn()?;
-    has_problem(&kubectl, "its objects were kept")?;
     delete_held_objects(&kubectl, 3)?;
-    prints(&kubectl, "get secrets -n kube-system -o name", "")
+    eventually("only the record of the file that was never deleted is left", WAIT_TIMEOUT, || {
+        let records = kubectl.run("get secrets -n kube-system -o name")?;
+        ensure!(records.lines().count() == 1 && records.contains("my-maps"), "{records}");
+        Ok(())
+    })
 }
 
 /// Deletes the objects that were removed from an add-on's manifest but are exempt from automatic pruning. It runs the `kubectl` commands
 /// that `xebec status` shows for them, of which there must be `expected`.
 fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
-    let printed = xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());
-    let commands = Vec::from_iter(printed.lines().filter_map(|line| line.trim().strip_prefix("kubectl ")));
-    ensure!(commands.len() == expected, "{printed}");
+    let commands = eventually("the objects are listed", WAIT_TIMEOUT, || {
+        let printed = xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());
+        let commands = printed.lines().filter_map(|line| line.trim().strip_prefix("kubectl "));
+        let commands = Vec::from_iter(commands.map(str::to_owned));
+        ensure!(commands.len() == expected, "{printed}");
+        Ok(commands)
+    })?;
     commands.iter().try_for_each(|command| kubectl.run(command).map(drop))
 }
 
@@ -153,6 +153,8 @@ fn ingress_controller_flag_does_not_overwrite_another_traefik_installation() -> 
     cluster.arguments.push("--ingress-controller=traefik".into());
     cluster.spawn()?;
     has_problem(&kubectl, "IngressClass traefik: it belongs to another installation")?;
+    let classes = "get resourcequotas -n traefik -o jsonpath={..scopeSelector..values[0]}";
+    prints(&kubectl, classes, &kubectl.run("get deployments -n traefik -o jsonpath={..priorityClassName}")?)?;
     cluster.stop()?;
     cluster.arguments.pop();
     cluster.spawn()?;
@@ -161,7 +163,7 @@ fn ingress_controller_flag_does_not_overwrite_another_traefik_installation() -> 
     prints(&kubectl, "get ingressclass traefik -o jsonpath={.metadata.resourceVersion}", &version)
 }
 
-/// Checks that applying an add-on's manifest a second time changes nothing, because add-ons are reapplied periodically to repair them. A
+/// Checks that applying an add-on's manifest a second time changes nothing, because bundled add-ons are reapplied to repair them. A
 /// field that the server has defaulted inside an atomic struct, here `fieldRef`, must not count as a change.
 #[test]
 fn reapplying_an_addon_changes_nothing() -> Result<()> {
@@ -187,8 +189,6 @@ fn masters_with_different_addon_folders_do_not_overwrite_each_other() -> Result<
     };
     let (first_file, mut first) = start(10, &[])?;
     let kubectl = first.kubectl()?;
-    // A folder that becomes empty prunes nothing.
-    fs::write(first_file.with_file_name("boats.yaml"), BOATS)?;
     fs::write(&first_file, config_map("a", "first"))?;
     prints(&kubectl, VALUES, "first")?;
     let version = || {
@@ -206,7 +206,8 @@ fn masters_with_different_addon_folders_do_not_overwrite_each_other() -> Result<
     fs::write(&second_file, config_map("a", "edited"))?;
     prints(&kubectl, VALUES, "edited")?;
     fs::remove_file(second_file)?;
-    prints(&kubectl, VALUES, "first")?;
+    has_problem(&kubectl, "a.yaml: differs on m10 from the stored copy")?;
     fs::remove_file(first_file)?;
-    prints(&kubectl, VALUES, "")
+    has_event(&kubectl, "kept ConfigMap default/a: its file was deleted")?;
+    prints(&kubectl, VALUES, "edited")
 }

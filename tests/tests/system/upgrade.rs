@@ -2,6 +2,7 @@
 
 mod data;
 mod firewalls;
+mod manifests;
 mod nodes;
 mod tunnels;
 mod versions;

@@ -1,30 +1,31 @@
 //! Reconciles one HelmChart: it does nothing, or adopts, installs, upgrades or uninstalls the release.
 
+mod deploy;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api_client::{Client, EventRecorder, EventType, User, Verb};
-use api_machinery::{ObjectExt, Status, Timestamp};
+use api_machinery::{ObjectExt, Status};
 use health::Check;
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::error::ChartError;
 use super::guard::{self, Guard};
 use super::inputs::{self, Inputs, Source};
-use super::program::{Helm, Operation};
+use super::program::Helm;
+use super::record::{Attempt, INSTALLED_IN, RECORD, Record, is_installed_for};
 use super::release::{Release, Revision};
-use super::{GROUP, HelmConfig, Key, RESYNC, data, hooks, write};
+use super::{GROUP, HelmConfig, Key, RESYNC, STARTING, data, k3s, write};
 use crate::objects::{self, Api};
 use crate::traefik::HOW_TO_ADJUST;
+use deploy::Deployment;
 
 const FINALIZER: &str = "xebec.io/helm-uninstall";
-/// The annotation that holds Xebec's `Record` of a HelmChart's release, such as where Helm stores it and whether it was installed for
-/// this HelmChart.
-pub const RECORD: &str = "xebec.io/helm-release";
 /// The annotation that names the controller that manages a HelmChart, in a cluster with several Helm controllers. Xebec ignores a HelmChart
 /// on which this annotation names another controller, or that has the annotation `UNMANAGED`.
 const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
@@ -35,68 +36,6 @@ const TRUSTED_NAMESPACE: &str = "kube-system";
 const JOB_FIELDS: [&str; 4] = ["jobImage", "backOffLimit", "podSecurityContext", "securityContext"];
 const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
-
-/// The controller's record of what it has done for a HelmChart. It is stored apart from the Helm release, because the release's namespace
-/// may belong to a tenant.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Record {
-    /// The API path of the collection in which Helm stores the release's revisions.
-    storage: String,
-    /// Whether the release was installed for this HelmChart, by Xebec or by k3s.
-    created: bool,
-    /// The digest of the Helm arguments and files with which the release was last deployed. It is empty from the start of an upgrade until
-    /// the upgrade has succeeded.
-    digest: String,
-    /// Whether the records in which Helm stores the release can be trusted. This is the case if they were checked to name only objects that
-    /// belong to the release, and only administrators have been able to write them since that check.
-    verified: bool,
-    /// The last attempt, until one has succeeded.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    attempt: Option<Attempt>,
-    /// The data objects that the last upgrade has dropped, and that have stayed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    kept: Vec<String>,
-}
-
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct Attempt {
-    /// The digest of its inputs.
-    digest: String,
-    /// The last revision that it can have written. A later one is the owner's.
-    revision: u64,
-    /// The generations of the HelmChart and its HelmChartConfig. The owner's revision stays until one of them is edited.
-    #[serde(default)]
-    generations: [i64; 2],
-}
-
-impl Attempt {
-    fn new(digest: &str, revision: u64, chart: &Value, config: &Value) -> Self {
-        Self { digest: digest.to_owned(), revision, generations: [chart, config].map(Value::generation) }
-    }
-
-    /// Returns whether the inputs are still those of this attempt, and neither object has been edited since.
-    fn is_current(&self, digest: &str, chart: &Value, config: &Value) -> bool {
-        *self == Self::new(digest, self.revision, chart, config)
-    }
-}
-
-impl Record {
-    fn of(chart: &Value, release: &Release) -> Option<Self> {
-        let record: Self = serde_json::from_str(chart.annotation(RECORD)?).ok()?;
-        (record.storage == release.collection()).then_some(record)
-    }
-}
-
-/// What one run of Helm starts from.
-struct Deployment<'a> {
-    release: &'a Release,
-    current: Option<Revision>,
-    source: Source,
-    inputs: Inputs,
-    /// Whether an earlier attempt has not succeeded.
-    has_begun: bool,
-}
 
 struct Failure {
     /// A text that identifies the versions of the HelmChart and its HelmChartConfig for which the reconciliation failed. An edit of either
@@ -114,6 +53,7 @@ pub struct Charts<'a> {
     api: Api,
     events: EventRecorder,
     check: &'a Check,
+    starting: Semaphore,
     failures: Mutex<BTreeMap<Key, Failure>>,
     /// The resourceVersion of each HelmChartConfig that has got an Event because it has no HelmChart.
     unused_configs: Mutex<BTreeMap<Key, String>>,
@@ -122,7 +62,17 @@ pub struct Charts<'a> {
 impl<'a> Charts<'a> {
     pub fn new(helm: &'a HelmConfig, client: Client, check: &'a Check) -> Self {
         let (api, events) = (Api::new(client.clone()), EventRecorder::start(client.clone(), "xebec-helm"));
-        Self { helm, client, api, events, check, failures: Mutex::default(), unused_configs: Mutex::default() }
+        let starting = Semaphore::new(STARTING);
+        Self {
+            helm,
+            client,
+            api,
+            events,
+            check,
+            starting,
+            failures: Mutex::default(),
+            unused_configs: Mutex::default(),
+        }
     }
 
     pub fn report_crds(&self, written: Result<(), Status>) {
@@ -142,14 +92,16 @@ impl<'a> Charts<'a> {
 
     /// Reconciles one HelmChart, and returns the delay after which to retry, if a retry is needed.
     pub async fn sync(&self, key: &Key) -> Option<Duration> {
+        let turn = self.starting.acquire().await.ok()?;
         let paths = super::crds::PLURALS.map(|plural| path(plural, &key.0, &key.1));
         let Ok((mut chart, config)) = tokio::try_join!(self.api.get_json(&paths[0]), self.api.get_json(&paths[1]))
         else {
             return Some(FIRST_RETRY);
         };
         self.warn_of_unused_config(key, &chart, &config);
-        let version =
-            format!("{} {} {} {}", chart.uid(), chart.generation(), is_managed(&chart), config.resource_version());
+        self.restore_finalizer(&mut chart).await;
+        let annotations = (is_managed(&chart), chart.annotation(data::MAY_DELETE));
+        let version = format!("{} {} {annotations:?} {}", chart.uid(), chart.generation(), config.resource_version());
         let last = self
             .failures
             .lock()
@@ -159,7 +111,7 @@ impl<'a> Charts<'a> {
         if let Some((_, retry_at)) = last.filter(|(_, retry_at)| *retry_at > Instant::now()) {
             return Some(retry_at - Instant::now());
         }
-        let error = match self.reconcile(key, &mut chart, &config).await {
+        let error = match self.reconcile(key, &mut chart, &config, turn).await {
             Err(ChartError::Api(status)) if status.is_conflict() => return Some(super::DEBOUNCE),
             outcome => outcome.err(),
         };
@@ -172,7 +124,7 @@ impl<'a> Charts<'a> {
         let is_of_manifest = chart.annotation(objects::ANNOTATION).is_some();
         let failure = error.filter(|error| is_of_manifest || !matches!(error, ChartError::Forbidden(_))).map(|error| {
             let longest = match error {
-                ChartError::Helm(_) | ChartError::Timeout(_) => LAST_RETRY,
+                ChartError::Helm(_) | ChartError::Timeout(_) | ChartError::WouldDelete { .. } => LAST_RETRY,
                 ChartError::HookRuns(_) => FIRST_RETRY,
                 _ => RESYNC,
             };
@@ -202,17 +154,32 @@ impl<'a> Charts<'a> {
         }
     }
 
-    async fn reconcile(&self, key: &Key, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
+    /// Puts back the finalizer that `kubectl replace` has removed. If that fails, so does the next `save`, which reports it.
+    async fn restore_finalizer(&self, chart: &mut Value) {
+        let has_lost_it = chart["status"][INSTALLED_IN].is_string() && !has_finalizer(chart);
+        if has_lost_it && is_managed(chart) && !chart.is_being_deleted() {
+            let _ = self.patch(chart, "", json!({"metadata": with_finalizer(chart)})).await;
+        }
+    }
+
+    async fn reconcile(
+        &self,
+        key: &Key,
+        chart: &mut Value,
+        config: &Value,
+        turn: SemaphorePermit<'_>,
+    ) -> Result<(), ChartError> {
         if is_managed(chart) {
             match (chart.is_being_deleted(), self.is_permitted(chart).await?) {
-                (false, true) => return self.install(chart, config).await,
+                (false, true) => return self.install(chart, config, turn).await,
                 (false, false) => return Err(ChartError::Forbidden(chart.namespace().to_owned())),
-                (true, true) => self.uninstall(chart).await?,
+                (true, true) => self.uninstall(chart, turn).await?,
                 (true, false) => {}
             }
+            k3s::delete_binding(&self.api, chart).await?;
         }
         guard::remove(&self.api, key).await?;
-        if chart.finalizers().any(|name| name == FINALIZER) {
+        if has_finalizer(chart) {
             let metadata = json!({"resourceVersion": chart.resource_version(), "finalizers": other_finalizers(chart)});
             self.patch(chart, "", json!({"metadata": metadata})).await?;
         }
@@ -234,16 +201,21 @@ impl<'a> Charts<'a> {
         Ok(write(&self.client, Verb::Post, path, review).await?.flag(&["status", "allowed"]))
     }
 
+    fn helm_for<'h>(&'h self, chart: &Value, release: &'h Release) -> Result<Helm<'h>, ChartError> {
+        Helm::new(self.helm, &self.api, release, user(chart), inputs::timeout(chart)?)
+    }
+
     fn guard<'g>(&'g self, chart: &Value, release: &'g Release) -> Guard<'g> {
         Guard::new(&self.client, &self.api, chart, release)
     }
 
-    async fn install(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
+    async fn install(&self, chart: &mut Value, config: &Value, turn: SemaphorePermit<'_>) -> Result<(), ChartError> {
         let (release, source) = (Release::of(chart), Source::of(&chart["spec"])?);
         let inputs = Inputs::gather(&self.api, chart, config).await?;
         let was_guarded = self.guard(chart, &release).ensure().await?;
         let current = release.current(&self.api).await?;
         let status = current.as_ref().map(Revision::status);
+        self.end_job_of_k3s(chart, &release).await?;
         let known = Record::of(chart, &release);
         let is_from_k3s = known.is_none() && !chart.text(&["status", "jobName"]).is_empty();
         if let Some(known) = known.clone().filter(|known| known.verified && !was_guarded) {
@@ -255,7 +227,7 @@ impl<'a> Charts<'a> {
         let is_deployed =
             record.digest == digest && chart["status"]["digest"].as_str().is_none_or(|last| last == digest);
         record.storage = release.collection();
-        record.created |= current.is_none() || is_from_k3s;
+        record.created |= current.is_none() || is_from_k3s || is_installed_for(chart, &release);
         record.verified &= was_guarded;
         // An attempt of version 0.6 counts as one with the present inputs.
         if has_begun && record.attempt.is_none() {
@@ -273,68 +245,28 @@ impl<'a> Charts<'a> {
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
             }
-            let deployment = Deployment { release: &release, current, source, inputs, has_begun };
+            let deployment = Deployment { release: &release, current, source, inputs, has_begun, turn };
             self.deploy(chart, config, deployment, &mut record).await?;
             self.record_deployment(chart, &release);
+        } else if status != Some("deployed") {
+            return Err(ChartError::NotDeployed(status.unwrap_or_default().to_owned()));
         }
         (record.digest, record.attempt) = (digest, None);
+        record.dropped = data::existing(&self.client, record.dropped).await;
         self.save(chart, &record).await?;
-        let message = if record.kept.is_empty() { String::new() } else { kept_message(&record.kept) };
-        self.set_status(chart, "Deployed", &message, Some(&record.digest)).await?;
+        self.set_status(chart, "Deployed", &data::describe_kept(&record.dropped), Some(&record.digest)).await?;
         Ok(())
     }
 
-    /// Runs Helm, and keeps the attempt in `record` and in the HelmChart.
-    async fn deploy(
-        &self,
-        chart: &mut Value,
-        config: &Value,
-        Deployment { release, current, source, mut inputs, has_begun }: Deployment<'_>,
-        record: &mut Record,
-    ) -> Result<(), ChartError> {
-        let (timeout, digest) = (inputs::timeout(chart)?, inputs.digest());
-        let helm = Helm::new(self.helm, release, user(chart), timeout)?;
-        if !record.verified {
-            self.guard(chart, release).verify_records().await?;
-            record.verified = true;
-        }
-        let last = release.last_number(&self.api).await?;
-        let attempt = record.attempt.as_ref().filter(|attempt| has_begun && last <= attempt.revision);
-        let operation = self.prepare(release, current.as_ref(), attempt.is_some(), timeout).await?;
-        if let Some(own) = record.attempt.as_ref().map(|own| own.revision)
-            && let Some(failed) = release.unfinished(&self.api, own).await?
+    /// Takes over from a Job of k3s that has not applied the HelmChart yet. Its release is then upgraded, and not just adopted.
+    async fn end_job_of_k3s(&self, chart: &mut Value, release: &Release) -> Result<(), Status> {
+        if Record::of(chart, release).is_none()
+            && let Some((path, job)) = k3s::unfinished_job(&self.api, chart).await?
         {
-            hooks::wait(&self.client, &failed, attempt.is_none_or(|attempt| attempt.digest != digest)).await?;
-        }
-        let base = if operation == Operation::Upgrade { release.base(&self.api).await? } else { None };
-        let protected = match &base {
-            Some(base) => data::protect(&self.client, base).await?,
-            None => Vec::new(),
-        };
-        let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
-        inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
-        (record.digest, record.attempt) = (String::new(), Some(Attempt::new(&digest, last + 1, chart, config)));
-        self.save(chart, record).await?;
-        if !has_begun {
-            self.set_status(chart, "Progressing", "", Some("")).await?;
-        }
-        let deployed = tokio::select! {
-            deployed = helm.deploy(operation, source, &inputs) => deployed,
-            // After its hooks, Helm would apply its objects over the owner's rollback.
-            () = release.reaches(&self.api, last + 2) => Err(ChartError::Superseded),
-        };
-        if let Err(error) = deployed {
-            // Helm may have failed before it wrote a revision, and the next one is then the owner's.
-            let written = release.last_number(&self.api).await?.min(last + 1);
-            record.attempt = Some(Attempt::new(&digest, written, chart, config));
-            self.save(chart, record).await?;
-            return Err(error);
-        }
-        // The upgrade has succeeded, even if this cannot be found out.
-        let new = release.current(&self.api).await.ok().flatten();
-        record.kept = new.and_then(|new| data::dropped(&protected, &new).ok()).unwrap_or_default();
-        if !record.kept.is_empty() {
-            self.record(chart, EventType::Warning, "DataKept", kept_message(&record.kept));
+            let record =
+                Record { storage: release.collection(), created: true, digest: "k3s".into(), ..Record::default() };
+            self.save(chart, &record).await?;
+            self.api.delete(path, job.uid()).await?;
         }
         Ok(())
     }
@@ -350,46 +282,18 @@ impl<'a> Charts<'a> {
         }
     }
 
-    /// Returns the next Helm operation for the release. It first marks an interrupted operation as failed. `has_begun` is true if this
-    /// controller started the last operation.
-    async fn prepare(
-        &self,
-        release: &Release,
-        current: Option<&Revision>,
-        has_begun: bool,
-        timeout: Duration,
-    ) -> Result<Operation, ChartError> {
-        let was_deployed = release.was_deployed(&self.api).await?;
-        let Some(current) = current else {
-            return Ok(if was_deployed { Operation::Upgrade } else { Operation::Install });
-        };
-        // Helm waits for hooks before and after its writes.
-        let is_overdue = current.age(Timestamp::now()) > 2 * timeout;
-        match current.status() {
-            "deployed" | "failed" => {}
-            "pending-install" | "pending-upgrade" if has_begun => current.mark_failed(&self.client).await?,
-            _ if is_overdue => current.mark_failed(&self.client).await?,
-            status => return Err(ChartError::Busy(status.to_owned())),
-        }
-        if !was_deployed {
-            release.prune_failed(&self.api, current).await?;
-            return Ok(Operation::Install);
-        }
-        Ok(Operation::Upgrade)
-    }
-
-    async fn uninstall(&self, chart: &Value) -> Result<(), ChartError> {
+    async fn uninstall(&self, chart: &Value, turn: SemaphorePermit<'_>) -> Result<(), ChartError> {
         let release = Release::of(chart);
         let record = Record::of(chart, &release).unwrap_or_default();
-        if !record.created {
+        if !is_installed_for(chart, &release) {
             let message = "nothing was uninstalled, because this HelmChart has not installed a release";
             self.record(chart, EventType::Normal, "UninstallSkipped", message.into());
         } else if let Some(current) = release.current(&self.api).await? {
-            let guard = self.guard(chart, &release);
+            let (helm, guard) = (self.helm_for(chart, &release)?, self.guard(chart, &release));
             if !(guard.ensure().await? && record.verified) {
-                guard.verify_records().await?;
+                guard.verify_records(&helm).await?;
             }
-            if let Some(data) = current.data_objects(&self.client).await?.first() {
+            if let Some(data) = data::of(&self.client, &helm, &current).await?.first() {
                 let driver = if release.driver == "secret" { "" } else { "HELM_DRIVER=configmap " };
                 return Err(ChartError::HeldBack {
                     object: data.id.to_string(),
@@ -397,7 +301,8 @@ impl<'a> Charts<'a> {
                     command: format!("{driver}helm uninstall -n {} {}", release.namespace, release.name),
                 });
             }
-            Helm::new(self.helm, &release, user(chart), inputs::timeout(chart)?)?.uninstall().await?;
+            drop(turn);
+            helm.uninstall().await?;
             self.record(chart, EventType::Normal, "Uninstalled", "uninstalled the release".into());
         }
         Ok(())
@@ -405,13 +310,11 @@ impl<'a> Charts<'a> {
 
     async fn save(&self, chart: &mut Value, record: &Record) -> Result<(), Status> {
         let text = json!(record).to_string();
-        let mut metadata = json!({"uid": chart.uid(), "annotations": {RECORD: text, MANAGED_BY: MANAGER}});
-        if !chart.finalizers().any(|name| name == FINALIZER) {
-            metadata["finalizers"] = chart.finalizers().chain([FINALIZER]).collect();
-            metadata["resourceVersion"] = chart.resource_version().into();
-        } else if chart.annotation(RECORD) == Some(&text) {
+        if has_finalizer(chart) && chart.annotation(RECORD) == Some(&text) {
             return Ok(());
         }
+        let mut metadata = if has_finalizer(chart) { json!({"uid": chart.uid()}) } else { with_finalizer(chart) };
+        metadata["annotations"] = json!({RECORD: text, MANAGED_BY: MANAGER});
         self.patch(chart, "", json!({"metadata": metadata})).await
     }
 
@@ -433,7 +336,9 @@ impl<'a> Charts<'a> {
             status["conditions"][0]["message"] = std::mem::replace(&mut status["conditions"][1]["message"], "".into());
         }
         status["digest"] = digest.map_or_else(|| chart["status"]["digest"].clone(), Value::from);
-        if ["conditions", "digest"].iter().all(|field| chart["status"][field] == status[field]) {
+        let release = Release::of(chart);
+        status[INSTALLED_IN] = is_installed_for(chart, &release).then(|| release.collection()).into();
+        if ["conditions", "digest", INSTALLED_IN].iter().all(|field| chart["status"][field] == status[field]) {
             return Ok(false);
         }
         // Until the adoption is recorded, the name of k3s' Job tells who installed the release.
@@ -466,10 +371,6 @@ impl<'a> Charts<'a> {
     }
 }
 
-fn kept_message(kept: &[String]) -> String {
-    format!("the chart no longer has these, which stay because they may hold data: {}", kept.join(", "))
-}
-
 fn path(plural: &str, namespace: &str, name: &str) -> String {
     format!("/apis/{GROUP}/v1/namespaces/{namespace}/{plural}/{name}")
 }
@@ -478,6 +379,16 @@ fn is_managed(chart: &Value) -> bool {
     !chart.is_null()
         && chart.annotation(UNMANAGED).is_none()
         && chart.annotation(MANAGED_BY).is_none_or(|name| name == MANAGER)
+}
+
+fn has_finalizer(chart: &Value) -> bool {
+    chart.finalizers().any(|name| name == FINALIZER)
+}
+
+/// Returns the metadata of a patch that adds the finalizer.
+fn with_finalizer(chart: &Value) -> Value {
+    let finalizers = Value::from_iter(chart.finalizers().chain([FINALIZER]));
+    json!({"resourceVersion": chart.resource_version(), "finalizers": finalizers})
 }
 
 fn other_finalizers(chart: &Value) -> Value {
@@ -496,18 +407,4 @@ fn user(chart: &Value) -> User {
 /// Returns a field's value from the HelmChartConfig if it is set there, and otherwise from the HelmChart.
 fn setting<'a>(chart: &'a Value, config: &'a Value, field: &str) -> &'a Value {
     config["spec"].get(field).unwrap_or(&chart["spec"][field])
-}
-
-/// Returns Helm's flags for server-side apply. Only Helm 4 has them. `--force-conflicts` is added only with server-side apply, because Helm
-/// rejects it otherwise.
-fn apply_flags(chart: &Value, config: &Value, current: Option<&Revision>) -> Result<Vec<String>, ChartError> {
-    let chosen = setting(chart, config, "serverSide").as_str().filter(|word| *word != "auto");
-    let is_server_side = match (chosen, current) {
-        (Some(word), _) => word == "true",
-        (None, Some(current)) => current.content()?["apply_method"] == "ssa",
-        (None, None) => true,
-    };
-    let force =
-        (is_server_side && setting(chart, config, "forceConflicts") == true).then(|| "--force-conflicts".to_owned());
-    Ok(chosen.map(|word| format!("--server-side={word}")).into_iter().chain(force).collect())
 }

@@ -4,16 +4,17 @@ use api_client::{Client, Verb};
 use api_machinery::Status;
 use serde_json::{Map, Value, json};
 
+use super::record::INSTALLED_IN;
 use super::{GROUP, write};
 use crate::objects::{Api, CRD};
 
 pub const PLURALS: [&str; 2] = ["helmcharts", "helmchartconfigs"];
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const STATUS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties";
 const CONDITIONS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
 
-/// Creates the HelmChart and HelmChartConfig CRDs if they are missing. An existing CRD that came from k3s only gets the field
-/// `observedGeneration` added to its schema. If the CRD is so old that its schema has no conditions, it is patched with the whole
-/// definition.
+/// Creates the HelmChart and HelmChartConfig CRDs if they are missing. An existing CRD only gets the fields that its status lacks. If it is
+/// so old that its schema has no conditions, it is patched with the whole definition.
 pub async fn ensure(client: &Client) -> Result<(), Status> {
     let api = Api::new(client.clone());
     for (plural, wanted) in PLURALS.into_iter().zip([chart(), config()]) {
@@ -23,7 +24,7 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
             write(client, Verb::Post, PATH.into(), wanted).await?;
         } else if wanted.pointer(CONDITIONS).is_some() && live.pointer(CONDITIONS).is_none() {
             write(client, Verb::Patch, path, wanted).await?;
-        } else if add_observed_generation(&mut live) {
+        } else if add_status_fields(&mut live) {
             let patch = json!({"spec": {"versions": live["spec"]["versions"]}});
             write(client, Verb::Patch, path, patch).await?;
         }
@@ -31,12 +32,15 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
     Ok(())
 }
 
-/// Adds `observedGeneration` to the CRD's schema of conditions, and returns whether it was missing. Without the field, `kubectl wait`
-/// accepts the conditions from before an edit.
-fn add_observed_generation(crd: &mut Value) -> bool {
-    crd.pointer_mut(&format!("{CONDITIONS}/items/properties"))
-        .and_then(Value::as_object_mut)
-        .is_some_and(|fields| fields.insert("observedGeneration".into(), typed("integer")).is_none())
+/// Adds the fields that Xebec writes to the schema of the status, and returns whether one was missing. Without `observedGeneration`,
+/// `kubectl wait` accepts the conditions from before an edit.
+fn add_status_fields(crd: &mut Value) -> bool {
+    let mut add = |pointer: &str, name: &str, kind: &str| {
+        let fields = crd.pointer_mut(pointer).and_then(Value::as_object_mut);
+        fields.is_some_and(|fields| fields.insert(name.into(), typed(kind)).is_none())
+    };
+    add(&format!("{CONDITIONS}/items/properties"), "observedGeneration", "integer")
+        | add(STATUS, INSTALLED_IN, "string")
 }
 
 /// Builds the schema of an object. Each row has the space-separated names of several fields, and the schema that they share.
@@ -86,7 +90,11 @@ fn chart() -> Value {
     ]);
     let condition =
         object(&[("type status reason message", typed("string")), ("observedGeneration", typed("integer"))]);
-    let status = object(&[("jobName digest", typed("string")), ("conditions", array(condition))]);
+    let status = object(&[
+        ("jobName digest", typed("string")),
+        (INSTALLED_IN, typed("string")),
+        ("conditions", array(condition)),
+    ]);
     let columns = [
         ("Chart", ".spec.chart"),
         ("Version", ".spec.version"),
@@ -126,12 +134,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn observed_generation_is_added_only_to_crds_whose_conditions_lack_it() {
-        let mut imported = chart();
+    fn status_fields_are_added_only_to_crds_that_lack_them() {
+        let (mut imported, mut older) = (chart(), chart());
         *imported.pointer_mut(CONDITIONS).unwrap() = array(object(&[("type", typed("string"))]));
-        assert!(add_observed_generation(&mut imported));
-        for mut crd in [imported, chart(), config()] {
-            assert!(!add_observed_generation(&mut crd));
+        older.pointer_mut(STATUS).unwrap().as_object_mut().unwrap().shift_remove(INSTALLED_IN);
+        assert!(add_status_fields(&mut imported) && add_status_fields(&mut older));
+        for mut crd in [imported, older, chart(), config()] {
+            assert!(!add_status_fields(&mut crd));
         }
     }
 }

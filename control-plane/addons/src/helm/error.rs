@@ -24,12 +24,20 @@ pub enum ChartError {
     TooLarge(usize, usize),
     #[error("helm failed: {0}")]
     Helm(String),
-    #[error("helm did not end within {0} s; raise spec.timeout")]
+    #[error("helm made no progress for {0} s; raise spec.timeout")]
     Timeout(u64),
-    #[error(
-        "the record {0} of the release cannot be read, perhaps because its chart renders YAML that only Helm accepts; keep the record, and upgrade the release once with `helm` to a corrected chart"
-    )]
+    #[error("the record {0} of the release cannot be read; keep the record, and upgrade the release once with `helm`")]
     Damaged(String),
+    #[error("the upgrade was not started, because the chart renders an object whose kind or name cannot be read")]
+    Unreadable,
+    #[error(
+        "the upgrade was not started, because it would delete {object}: {reason}; to delete that with its claims and other data, run `{command}`"
+    )]
+    WouldDelete { object: String, reason: &'static str, command: String },
+    #[error(
+        "another helm command has left the release in the state {0}; let that command end or repeat it, or run `helm rollback`"
+    )]
+    NotDeployed(String),
     #[error(
         "another helm command has left the release in the state {0}; it counts as interrupted when spec.timeout has passed twice"
     )]
@@ -41,7 +49,7 @@ pub enum ChartError {
     #[error("this attempt was ended, because another helm command has written a later revision")]
     Superseded,
     #[error(
-        "the hook {0} of the last attempt still runs; to end it, change the chart or its values, or delete the hook with --cascade=foreground"
+        "the hook {0} of the last attempt still runs; to end it, change the chart or its values, or delete the hook with --cascade=foreground; if its node is lost, delete that Node"
     )]
     HookRuns(String),
     #[error("the release has more than {0} revisions; delete the records of old ones")]

@@ -10,6 +10,7 @@ use api_machinery::{ObjectExt, Status};
 use serde_json::{Value, json};
 
 use super::error::ChartError;
+use super::program::Helm;
 use super::release::{Release, Revision};
 use super::{Key, write};
 use crate::manifest::digest;
@@ -105,7 +106,7 @@ impl<'a> Guard<'a> {
 
     /// Checks the Helm release records that were written before the admission policy that protects them was bound. Fails if the records
     /// from which an upgrade starts name an object that does not belong to the release.
-    pub async fn verify_records(&self) -> Result<(), ChartError> {
+    pub async fn verify_records(&self, helm: &Helm<'_>) -> Result<(), ChartError> {
         if !self.is_needed {
             return Ok(());
         }
@@ -122,7 +123,7 @@ impl<'a> Guard<'a> {
         self.release.visit(self.api, "", choose).await?;
         let mut api = Api::new(self.client.clone());
         for revision in used {
-            for (id, _) in revision.objects()? {
+            for (id, _) in revision.objects(helm).await? {
                 if let Some((_, live)) = api.find(&id).await?
                     && !self.may_delete(&live)
                 {

@@ -5,6 +5,7 @@ use api_machinery::{ObjectExt, Status, label_value_errors};
 use serde_json::{Value, json};
 
 use super::error::ChartError;
+use super::program::Helm;
 use super::release::Revision;
 use crate::objects::{Api, ObjectId};
 
@@ -49,9 +50,9 @@ async fn is_ending(api: &Api, id: &ObjectId) -> Result<bool, Status> {
 }
 
 /// Fails while a hook of `revision` has not ended. It deletes those that do not run, and with `is_obsolete` all.
-pub async fn wait(client: &Client, revision: &Revision, is_obsolete: bool) -> Result<(), ChartError> {
+pub async fn wait(client: &Client, helm: &Helm<'_>, revision: &Revision, is_obsolete: bool) -> Result<(), ChartError> {
     let (mut api, mut running) = (Api::new(client.clone()), None);
-    for id in revision.hooks()? {
+    for id in revision.hooks(helm).await? {
         let Some((path, live)) = api.find(&id).await?.filter(|(_, live)| is_unfinished(&id, live)) else {
             if is_ending(&api, &id).await? {
                 running.get_or_insert(id);

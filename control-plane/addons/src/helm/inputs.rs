@@ -77,7 +77,8 @@ pub struct Inputs {
     /// The names and contents of the files in Helm's working directory.
     pub files: Vec<(String, Vec<u8>)>,
     pub upgrade_flags: Vec<String>,
-    /// The TLS flags, which are passed to both `helm repo add` and `helm upgrade`.
+    pub pull_flags: Vec<String>,
+    /// The TLS flags, which are passed to both `helm repo add` and `helm pull`.
     pub tls_flags: Vec<String>,
     pub repository_flags: Vec<String>,
     /// The repository's password, which Helm reads from its standard input.
@@ -96,11 +97,11 @@ impl Inputs {
         let mut inputs = Self { upgrade_flags: set_flags(spec), ..Self::default() };
         let source = ["chart", "repo", "version", "chartContent"].map(|field| spec.text(&[field]));
         inputs.digests.push(digest(&json!([source, inputs.upgrade_flags]).to_string()));
-        inputs.upgrade_flags.push(format!("--version={}", spec.text(&["version"])));
+        inputs.pull_flags.push(format!("--version={}", spec.text(&["version"])));
         let switch = |field: &str, flag: &str| spec.flag(&[field]).then(|| flag.to_owned());
         inputs.upgrade_flags.extend(switch("createNamespace", "--create-namespace"));
         inputs.upgrade_flags.extend(switch("takeOwnership", "--take-ownership"));
-        inputs.upgrade_flags.extend(switch("plainHTTP", "--plain-http"));
+        inputs.pull_flags.extend(switch("plainHTTP", "--plain-http"));
         inputs.tls_flags.extend(switch("insecureSkipTLSVerify", "--insecure-skip-tls-verify"));
         inputs.repository_flags.extend(switch("authPassCredentials", "--pass-credentials"));
         inputs.add_values(api, namespace, spec).await?;

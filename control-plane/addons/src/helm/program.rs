@@ -6,8 +6,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use api_client::User;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use file_util::atomic_file;
 use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
+use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
@@ -15,6 +18,7 @@ use super::HelmConfig;
 use super::error::ChartError;
 use super::inputs::{Inputs, REGISTRY_CONFIG, Source};
 use super::release::Release;
+use crate::objects::Api;
 
 pub const NAME: &str = "helm";
 const MAX_MEMORY_BYTES: u64 = 2 << 30;
@@ -22,8 +26,15 @@ const MAX_MEMORY_BYTES: u64 = 2 << 30;
 const MAX_FILE_BYTES: u64 = 256 << 20;
 /// The number of bytes that are kept from the end of Helm's error output.
 const MAX_MESSAGE_BYTES: usize = 2000;
-/// The time that a Helm process gets for downloads and API requests. Its total time limit is this time plus twice Helm's `--timeout`, which
-/// applies once to the chart's hooks before Helm's writes and once to those after them.
+/// The number of bytes that are read of Helm's output.
+const MAX_OUTPUT_BYTES: u64 = 64 << 20;
+/// The chart's file in Helm's home directory.
+const CHART: &str = "chart.tgz";
+/// A template that prints a comment with the JSON of each YAML document in its values, both in base64.
+const PARSER: &str =
+    "{{ range .Values.documents }}\n# parsed {{ b64dec . | fromYaml | toJson | b64enc }}\n{{ end }}\nkind: None\n";
+/// The time that a Helm process gets for downloads and API requests. Between two writes of its revision, it gets this time plus twice its
+/// `--timeout`, because it may wait for the deletion of an old hook, and then for the new one.
 const EXTRA_TIME: Duration = Duration::from_secs(120);
 const INHERITED: [&str; 7] =
     ["PATH", "HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"];
@@ -44,10 +55,11 @@ pub enum Operation {
 /// A runner of Helm commands for one release.
 pub struct Helm<'a> {
     config: &'a HelmConfig,
-    release: &'a Release,
+    api: &'a Api,
+    pub release: &'a Release,
     /// The user whom Helm impersonates.
     user: User,
-    timeout: Duration,
+    pub timeout: Duration,
     program: PathBuf,
     home: tempfile::TempDir,
 }
@@ -55,6 +67,7 @@ pub struct Helm<'a> {
 impl<'a> Helm<'a> {
     pub fn new(
         config: &'a HelmConfig,
+        api: &'a Api,
         release: &'a Release,
         user: User,
         timeout: Duration,
@@ -63,34 +76,61 @@ impl<'a> Helm<'a> {
         let homes = config.directory.join(NAME);
         atomic_file::private_folder(&homes).map_err(io::Error::other)?;
         let home = tempfile::tempdir_in(homes)?;
-        Ok(Self { config, release, user, timeout, program, home })
+        Ok(Self { config, api, release, user, timeout, program, home })
     }
 
-    pub async fn deploy(&self, operation: Operation, source: Source, inputs: &Inputs) -> Result<(), ChartError> {
+    /// Puts the chart and the files of `inputs` into Helm's home directory. A dry run and the upgrade then see the same chart.
+    pub async fn download(&self, source: Source, inputs: &Inputs) -> Result<(), ChartError> {
         for (name, content) in &inputs.files {
             tokio::fs::write(self.home.path().join(name), content).await?;
         }
-        let chart: PathBuf = match source {
-            Source::Url(url) => url.into(),
-            Source::Archive(bytes) => {
-                let file = self.home.path().join("chart.tgz");
-                tokio::fs::write(&file, bytes).await?;
-                file
-            }
-            Source::Static(name) => match self.config.directory.join("static").join(name) {
-                file if file.is_file() => file,
-                file => {
-                    return Err(ChartError::Missing("chart", format!("{} on the leading master", file.display())));
+        let (file, folder) = (self.home.path().join(CHART), self.home.path().join("download"));
+        let reference = match source {
+            Source::Url(url) => url,
+            Source::Archive(bytes) => return Ok(tokio::fs::write(file, bytes).await?),
+            Source::Static(name) => {
+                let found = self.config.directory.join("static").join(name);
+                if !found.is_file() {
+                    return Err(ChartError::Missing("chart", format!("{} on the leading master", found.display())));
                 }
-            },
+                return Ok(tokio::fs::copy(found, file).await.map(drop)?);
+            }
             Source::Repository { url, chart } => {
                 let mut add = self.command();
                 add.args(["repo", "add"]).args(&inputs.tls_flags).args(&inputs.repository_flags);
                 add.args(["--", "repository", &url]);
                 self.run(add, &inputs.password).await?;
-                format!("repository/{chart}").into()
+                format!("repository/{chart}")
             }
         };
+        tokio::fs::create_dir(&folder).await?;
+        let mut pull = self.command();
+        pull.args(["pull", "--destination"]).arg(&folder).args(&inputs.tls_flags).args(&inputs.pull_flags);
+        pull.args(["--", &reference]);
+        self.run(pull, &[]).await?;
+        let pulled = tokio::fs::read_dir(folder).await?.next_entry().await?;
+        Ok(tokio::fs::rename(pulled.ok_or(io::Error::other("it has downloaded no chart"))?.path(), file).await?)
+    }
+
+    /// Installs or upgrades the release with the downloaded chart.
+    pub async fn deploy(&self, operation: Operation, inputs: &Inputs) -> Result<(), ChartError> {
+        self.run(self.deployment(operation, inputs, &[]), &[]).await
+    }
+
+    /// Returns the manifest that an upgrade would apply, which has the values of Secrets.
+    pub async fn render_upgrade(&self, inputs: &Inputs) -> Result<String, ChartError> {
+        #[derive(Deserialize)]
+        struct Printed {
+            #[serde(default)]
+            manifest: String,
+        }
+        let output =
+            self.output(self.deployment(Operation::Upgrade, inputs, &["--dry-run=server", "--output=json"])).await?;
+        let printed = serde_json::from_str::<Printed>(output.lines().last().unwrap_or_default());
+        Ok(printed.map_err(|_| io::Error::other("its dry run has printed no release"))?.manifest)
+    }
+
+    fn deployment(&self, operation: Operation, inputs: &Inputs, flags: &[&str]) -> Command {
         let mut deploy = self.command();
         deploy.args(match operation {
             // It takes over the objects of a failed attempt, and deletes none.
@@ -98,10 +138,37 @@ impl<'a> Helm<'a> {
             // Without this flag, Helm would keep the old values when the last of them is removed.
             Operation::Upgrade => ["upgrade", "--reset-values"],
         });
-        deploy.arg(self.timeout_flag());
-        deploy.args(&inputs.tls_flags).args(&inputs.upgrade_flags);
-        deploy.args(["--", &self.release.name]).arg(chart);
-        self.run(deploy, &[]).await
+        deploy.arg(self.timeout_flag()).args(&inputs.upgrade_flags).args(flags);
+        deploy.args(["--", &self.release.name]).arg(self.home.path().join(CHART));
+        deploy
+    }
+
+    /// Returns what Helm's YAML parser reads in each of the documents, or `None` if it rejects one.
+    pub async fn parse_yaml(&self, documents: &[&str]) -> Result<Option<Vec<Value>>, ChartError> {
+        let values = json!({"documents": Vec::from_iter(documents.iter().map(|text| BASE64_STANDARD.encode(text)))});
+        tokio::fs::create_dir_all(self.home.path().join("parser/templates")).await?;
+        for (name, text) in [
+            ("parser/Chart.yaml", "{apiVersion: v2, name: parser, version: 1.0.0}"),
+            ("parser/templates/all.yaml", PARSER),
+            ("documents.json", &values.to_string()),
+        ] {
+            tokio::fs::write(self.home.path().join(name), text).await?;
+        }
+        let mut template = self.command();
+        template.args(["template", "--values=documents.json", "./parser"]);
+        let output = self.output(template).await?;
+        let decode = |line: &str| {
+            let value: Value =
+                serde_json::from_slice(&BASE64_STANDARD.decode(line.strip_prefix("# parsed ")?).ok()?).ok()?;
+            value.get("Error").is_none().then_some(value)
+        };
+        Ok(Some(Vec::from_iter(output.lines().filter_map(decode))).filter(|all| all.len() == documents.len()))
+    }
+
+    pub async fn has_server_side_apply(&self) -> Result<bool, ChartError> {
+        let mut version = self.command();
+        version.args(["version", "--short"]);
+        Ok(!self.output(version).await?.starts_with("v3"))
     }
 
     pub async fn uninstall(&self) -> Result<(), ChartError> {
@@ -143,6 +210,15 @@ impl<'a> Helm<'a> {
         command
     }
 
+    async fn output(&self, mut command: Command) -> Result<String, ChartError> {
+        let path = self.home.path().join("output");
+        command.stdout(std::fs::File::create(&path)?);
+        self.run(command, &[]).await?;
+        let mut text = String::new();
+        tokio::fs::File::open(path).await?.take(MAX_OUTPUT_BYTES).read_to_string(&mut text).await?;
+        Ok(text)
+    }
+
     async fn run(&self, mut command: Command, input: &[u8]) -> Result<(), ChartError> {
         let mut child = command.spawn()?;
         // It has inherited the master's protection from the OOM killer.
@@ -164,7 +240,10 @@ impl<'a> Helm<'a> {
             }
         };
         let limit = 2 * self.timeout + EXTRA_TIME;
-        tokio::time::timeout(limit, ended).await.unwrap_or(Err(ChartError::Timeout(limit.as_secs())))
+        tokio::select! {
+            outcome = ended => outcome,
+            () = self.release.stalls(self.api, limit) => Err(ChartError::Timeout(limit.as_secs())),
+        }
     }
 }
 

@@ -10,18 +10,21 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::error::ChartError;
+use super::program::Helm;
+use super::rendered::{self, Objects};
 use super::write;
-use crate::manifest::{self, MAX_BYTES, RESOURCE_POLICY};
+use crate::manifest::MAX_BYTES;
 use crate::objects::{Api, ObjectId};
-use crate::prune::Pruner;
-use crate::prune_exemptions::Reason;
 
 /// The maximum number of revisions that are read for one release. Helm keeps ten by default, and any number on request.
 const MAX_REVISIONS: usize = 1000;
 const PAGE: usize = 10;
 const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// How often all revisions are read to see whether Helm makes progress.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 
 /// The identity of a HelmChart's release: its name, its namespace and Helm's storage driver.
 pub struct Release {
@@ -35,15 +38,6 @@ pub struct Revision {
     path: String,
     is_secret: bool,
     object: Value,
-}
-
-/// An object that belongs to a Helm release and holds data, so that deleting the object may lose that data.
-pub struct DataObject {
-    pub id: ObjectId,
-    pub path: String,
-    pub reason: Reason,
-    /// Whether the live object already has the annotation that protects it from an upgrade.
-    pub is_kept: bool,
 }
 
 impl Release {
@@ -60,9 +54,9 @@ impl Release {
         format!("/api/v1/namespaces/{}/{}s", escape(&self.namespace), self.driver)
     }
 
-    /// Returns the release's newest revision that is neither superseded nor uninstalled.
+    /// Returns the release's newest revision that is not superseded, unless that one is uninstalled.
     pub async fn current(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
-        self.newest(api, "status notin (superseded,uninstalled)").await
+        Ok(self.newest(api, "status!=superseded").await?.filter(|newest| newest.status() != "uninstalled"))
     }
 
     /// Returns the revision whose objects an upgrade may delete: the deployed one, or else the newest.
@@ -81,7 +75,29 @@ impl Release {
     /// Returns once the release has a revision with this number.
     pub async fn reaches(&self, api: &Api, number: u64) {
         while !matches!(self.newest(api, &format!("version={number}")).await, Ok(Some(_))) {
-            tokio::time::sleep(POLL_PERIOD).await;
+            sleep(POLL_PERIOD).await;
+        }
+    }
+
+    /// Returns once the newest revision has not been written for `limit`. Helm writes it before each hook.
+    pub async fn stalls(&self, api: &Api, limit: Duration) {
+        let (mut version, mut since) = (None, Instant::now());
+        while since.elapsed() < limit {
+            sleep(PROGRESS_PERIOD).await;
+            if let Ok(Some(newest)) = self.newest(api, "").await
+                && version.as_deref() != Some(newest.object.resource_version())
+            {
+                (version, since) = (Some(newest.object.resource_version().to_owned()), Instant::now());
+            }
+        }
+    }
+
+    /// Creates the record of a deleted revision again, unless another has its number by now.
+    pub async fn put_back(&self, client: &Client, Revision { mut object, .. }: Revision) -> Result<(), ChartError> {
+        object["metadata"] = json!({"name": object.name(), "labels": object["metadata"]["labels"]});
+        match write(client, Verb::Post, self.collection(), object).await {
+            Err(status) if status.code != 409 => Err(status.into()),
+            _ => Ok(()),
         }
     }
 
@@ -209,34 +225,27 @@ impl Revision {
         Ok(())
     }
 
-    /// Returns the objects in the manifest of this revision of a Helm release, each with its id. An id without a namespace gets the
-    /// release's namespace.
-    pub fn objects(&self) -> Result<Vec<(ObjectId, Value)>, ChartError> {
-        self.objects_in(fields(&self.content()?, "manifest"))
+    pub async fn delete(&self, api: &Api) -> Result<(), ChartError> {
+        Ok(api.delete(self.path.clone(), self.object.uid()).await?)
+    }
+
+    /// Returns the objects in the manifest of this revision.
+    pub async fn objects(&self, helm: &Helm<'_>) -> Result<Objects, ChartError> {
+        let (content, mut objects) = (self.content()?, Vec::new());
+        for manifest in Vec::from_iter(fields(&content, "manifest").filter_map(Value::as_str)) {
+            objects.extend(rendered::objects(helm, manifest).await?.ok_or_else(|| self.damaged())?);
+        }
+        Ok(objects)
     }
 
     /// Returns the ids of the revision's hooks in its own namespace. Nobody has checked that a record names only its own hooks. Those that
     /// cannot be parsed, as for lack of a name, are left out.
-    pub fn hooks(&self) -> Result<Vec<ObjectId>, ChartError> {
-        let content = self.content()?;
-        let hooks =
-            content.list(&["hooks"]).iter().flat_map(|hook| self.objects_in([&hook["manifest"]].into_iter())).flatten();
-        Ok(hooks.map(|(id, _)| id).filter(|id| id.namespace == self.object.namespace()).collect())
-    }
-
-    fn objects_in<'a>(&self, manifests: impl Iterator<Item = &'a Value>) -> Result<Vec<(ObjectId, Value)>, ChartError> {
-        let mut objects = Vec::new();
-        for manifest in manifests.filter_map(Value::as_str) {
-            objects.extend(manifest::rendered(manifest).map_err(|_| self.damaged())?);
+    pub async fn hooks(&self, helm: &Helm<'_>) -> Result<Vec<ObjectId>, ChartError> {
+        let (content, mut hooks) = (self.content()?, Vec::new());
+        for hook in content.list(&["hooks"]) {
+            hooks.extend(rendered::objects(helm, hook.text(&["manifest"])).await?.unwrap_or_default());
         }
-        let with_id = objects.into_iter().map(|object| {
-            let mut id = ObjectId::of(&object);
-            if id.namespace.is_empty() {
-                id.namespace = self.object.namespace().to_owned();
-            }
-            (id, object)
-        });
-        Ok(with_id.collect())
+        Ok(hooks.into_iter().map(|(id, _)| id).filter(|id| id.namespace == self.object.namespace()).collect())
     }
 
     /// Returns the revision number inside the release data that Helm has stored for this revision. Helm orders revisions by this number,
@@ -244,22 +253,34 @@ impl Revision {
     pub fn stored_number(&self) -> Result<Option<i64>, ChartError> {
         Ok(fields(&self.content()?, "version").filter_map(Value::as_i64).max())
     }
+}
 
-    /// Returns the existing objects of this Helm revision whose deletion may lose data. Objects that have `helm.sh/resource-policy: keep`
-    /// both in the manifest and in the cluster are left out.
-    pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
-        let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
-        let mut pruner = Pruner::new(&mut api);
-        let has_keep = |object: &Value| object.annotation(RESOURCE_POLICY) == Some("keep");
-        for (id, object) in self.objects()? {
-            if let Some((path, live)) = pruner.api.find(&id).await?
-                && !(has_keep(&object) && has_keep(&live))
-                && let Some(reason) = pruner.risk_to_data(&id, &live).await?
-            {
-                let is_kept = has_keep(&live);
-                found.push(DataObject { id: ObjectId::of(&live), path, reason, is_kept });
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model_test::cluster::Cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn time_limit_of_helm_starts_anew_with_each_write_of_the_revision() {
+        const LIMIT: Duration = Duration::from_secs(300);
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = Cluster::restore(directory.path(), api_server::Txn::default()).await;
+        let (api, start) = (Api::new(cluster.client()), Instant::now());
+        let release = Release { name: "shop".into(), namespace: "default".into(), driver: "configmap" };
+        let record = |hook: &str| json!({"metadata": {"name": "v1", "labels": {"owner": "helm", "name": "shop", "version": "1"}}, "data": {"hook": hook}});
+        let hooks = async {
+            cluster.call(Verb::Post, "default/configmaps", record("first")).await;
+            for hook in ["second", "third"] {
+                sleep(LIMIT * 9 / 10).await;
+                cluster.call(Verb::Put, "default/configmaps/v1", record(hook)).await;
             }
-        }
-        Ok(found)
+        };
+        let stall = async {
+            release.stalls(&api, LIMIT).await;
+            start.elapsed()
+        };
+        let ((), elapsed) = tokio::join!(hooks, stall);
+        assert!((LIMIT * 28 / 10..LIMIT * 3).contains(&elapsed), "{elapsed:?}");
+        cluster.stop().await;
     }
 }

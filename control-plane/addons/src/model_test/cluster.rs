@@ -19,6 +19,7 @@ const MASTERS: [&str; 2] = ["a", "b"];
 
 pub struct Cluster {
     pub bundled: Vec<(&'static str, String)>,
+    pub disabled: Vec<String>,
     /// The health checks of the first master.
     pub health: health::Health,
     id: u64,
@@ -69,6 +70,7 @@ impl Cluster {
         store.txn(snapshot).await.unwrap();
         Self {
             bundled: Vec::new(),
+            disabled: Vec::new(),
             health: Default::default(),
             id: rand::random(),
             server: ApiServer::start(config, Arc::new(store.clone())).await.unwrap(),
@@ -91,6 +93,7 @@ impl Cluster {
                 helm: None,
                 folder: directory.join(name),
                 bundled: self.bundled.clone(),
+                disabled: self.disabled.clone(),
                 name: name.into(),
                 cluster_id: self.id,
                 masters: Box::new(|| async { Some(MASTERS.map(String::from).into()) }.boxed()),
@@ -124,11 +127,14 @@ impl Cluster {
         list.list(&["items"]).iter().map(|object| object.name().to_owned()).collect()
     }
 
-    async fn request(&self, verb: Verb, path: String, body: Value) -> Value {
+    pub fn client(&self) -> Client {
         let user = User { name: "admin".into(), groups: vec!["system:masters".into()] };
-        let client = Client::new(self.server.backend(), Arc::new(user));
-        let response = client.raw(verb, path, "application/json", body.to_string().into());
-        serde_json::from_slice(&response.await.unwrap()).unwrap()
+        Client::new(self.server.backend(), Arc::new(user))
+    }
+
+    pub async fn request(&self, verb: Verb, path: String, body: Value) -> Value {
+        let response = self.client().raw(verb, path, "application/json", body.to_string().into()).await;
+        serde_json::from_slice(&response.unwrap()).unwrap()
     }
 
     pub async fn list(&self, path: &str) -> Vec<Value> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 
 /// Restarts the add-on controllers with the first master as the leader, and returns the causes of its problems once all has settled.
-async fn restart(cluster: &mut Cluster, directory: &Path) -> Vec<String> {
+pub async fn restart(cluster: &mut Cluster, directory: &Path) -> Vec<String> {
     cluster.restart_addons(directory);
     cluster.elect(0);
     sleep(SETTLE).await;
@@ -52,7 +52,7 @@ async fn edited_copy_of_the_bundled_manifests_takes_effect_and_deletes_nothing()
 }
 
 #[tokio::test(start_paused = true)]
-async fn custom_resource_is_pruned_when_it_leaves_its_file_but_not_when_the_file_is_deleted() {
+async fn object_is_pruned_when_it_leaves_its_file_but_not_when_the_file_is_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let mut cluster = Cluster::restore(directory, Txn::default()).await;
@@ -68,7 +68,7 @@ async fn custom_resource_is_pruned_when_it_leaves_its_file_but_not_when_the_file
     fs::create_dir(directory.join("a")).unwrap();
     write("crd.yaml", &[crd]);
     write("edited.yaml", &[config_map("stays"), boat("edited")]);
-    write("deleted.yaml", &[config_map("goes"), boat("deleted")]);
+    write("deleted.yaml", &[config_map("kept"), boat("deleted")]);
     assert_eq!(restart(&mut cluster, directory).await, Vec::<String>::new());
     assert_eq!(cluster.names("/apis/sea.example/v1/boats").await, ["deleted", "edited"]);
 
@@ -78,13 +78,14 @@ async fn custom_resource_is_pruned_when_it_leaves_its_file_but_not_when_the_file
     sleep(SETTLE).await;
     assert_eq!(restart(&mut cluster, directory).await, Vec::<String>::new());
     assert_eq!(cluster.names("/apis/sea.example/v1/boats").await, ["deleted"]);
-    assert_eq!(cluster.names("/api/v1/namespaces/default/configmaps").await, ["stays"]);
+    assert_eq!(cluster.names("/api/v1/namespaces/default/configmaps").await, ["kept", "stays"]);
     let secrets = cluster.list("kube-system/secrets").await;
     let held = secrets.iter().flat_map(|secret| crate::held_back(secret.to_string().as_bytes()));
     assert_eq!(
         Vec::from_iter(held.map(|held| format!("{}: {}", held.command, held.reason))),
         [
-            "kubectl delete -n default Boat.sea.example/deleted: its file was deleted, and its operator may delete data with it"
+            "kubectl delete -n default ConfigMap/kept: its file was deleted",
+            "kubectl delete -n default Boat.sea.example/deleted: its file was deleted"
         ]
     );
     cluster.stop().await;

@@ -61,11 +61,11 @@ pub const FLAGS: &[Row] = &[
     ("agent-token K3S_AGENT_TOKEN", Same),
     ("agent-token-file K3S_AGENT_TOKEN_FILE", TokenFile),
 
-    ("disable=local-storage disable=servicelb disable=coredns disable=gateway-api-crd disable-agent disable-kube-proxy disable-network-policy", Same),
+    ("disable-agent disable-kube-proxy disable-network-policy", Same),
     ("disable=traefik", Needless("Traefik is installed only with --ingress-controller traefik")),
     ("disable=metrics-server", Needless("the metrics API is built in, and a metrics-server that you install replaces it")),
     ("disable=runtimes", Needless("only runtimes that a node has get a RuntimeClass, and yours are left alone")),
-    ("disable", Needless("only local-storage, servicelb, coredns and gateway-api-crd are built in; to leave out a manifest, remove its file or add FILE.skip")),
+    ("disable", Same),
     ("no-deploy", Needless("k3s no longer has it either; use --disable")),
     ("disable-cloud-controller kube-cloud-controller-manager-arg kube-cloud-controller-arg", Needless("there is no built-in cloud controller; for an external one set --cloud-provider external")),
     ("disable-helm-controller", Same),

@@ -174,7 +174,6 @@ fn add_server_files(plan: &mut Plan, settings: &Settings, server: &Path) -> Resu
         let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
         !PACKAGED.contains(&stem) && !settings.disables(stem)
     })?;
-    plan.note("unlike k3s, Xebec undoes edits to the objects of a manifest at once: edit the file instead");
     if node::find_program("helm").is_none() && settings.last("disable-helm-controller") != Some("true") {
         plan.note("the program helm is not installed: releases keep running, but changes to HelmCharts need it");
     }

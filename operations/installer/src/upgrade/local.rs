@@ -12,7 +12,7 @@ use masters::version;
 use super::change::Change;
 use super::health::Machine;
 use super::remote::Remote;
-use super::{Options, UNCHANGED, prepare, reinstall_previous, way_back};
+use super::{Options, UNCHANGED, preflight, prepare, reinstall_previous, way_back};
 
 /// Rolls back this machine's service. `why` is the error that has prevented a rollback of the cluster. It is returned instead if the
 /// command may be meant for other machines than this one.
@@ -49,6 +49,7 @@ async fn switch(remote: Remote<'_>, args: &Options) -> Result<()> {
         return Ok(());
     }
     check(&change, args).await.context(UNCHANGED)?;
+    preflight::warn_without_api(&change);
     println!("{name}: {} -> {}", change.from, change.to);
     if args.dry_run {
         return Ok(());

@@ -2,6 +2,7 @@
 
 mod containerd;
 mod load_balancers;
+pub mod manifests;
 mod objects;
 mod tunnels;
 
@@ -111,7 +112,14 @@ fn between(from: &Version, to: &Version) -> impl Iterator<Item = &'static Note> 
     NOTES.iter().filter(move |note| *from < note.since && note.since <= *to)
 }
 
+pub fn returns_to_0_7(from: &Version, to: &Version) -> bool {
+    *to < V0_8 && V0_8 <= *from
+}
+
 pub async fn of_objects(client: &Client, from: &Version, to: &Version) -> Result<Vec<Finding>> {
+    if returns_to_0_7(from, to) {
+        return Ok(manifests::undone_by_rollback(client).await);
+    }
     let mut findings = Vec::new();
     for note in between(from, to) {
         if let Affects::Found(find) = note.affects {
@@ -133,7 +141,7 @@ pub async fn of_machine(remote: Remote<'_>, from: &Version, to: &Version) -> Res
         let lines = find(&outputs[step]);
         findings.extend(lines.iter().map(|line| note.finding(format!("{}: {line}", remote.machine.name))));
     }
-    if *to < V0_8 && V0_8 <= *from {
+    if returns_to_0_7(from, to) {
         findings.extend(opened_by_rollback(remote).await);
         findings.extend(containerd::imported_after_rollback(remote).await);
     }

@@ -26,6 +26,12 @@ pub async fn report(cluster: &Cluster, changes: &[Change<'_>]) -> Result<bool> {
     if from < to {
         findings = notes::of_objects(&cluster.client().await?, from, to).await?;
     }
+    if changes.iter().any(takes_master_to_0_7) {
+        findings.extend(match cluster.client().await {
+            Ok(client) => notes::manifests::undone_by_rollback(&client).await,
+            Err(error) => vec![notes::manifests::unchecked(describe(&error))],
+        });
+    }
     let is_asked =
         |change: &Change<'_>| unknown_step(&version::own(), &change.from.version, &change.to.version).is_some();
     let master = changes.iter().position(|change| {
@@ -36,6 +42,17 @@ pub async fn report(cluster: &Cluster, changes: &[Change<'_>]) -> Result<bool> {
     findings.extend(asked.buffered(AT_ONCE).try_concat().await?);
     print!("{}", paragraphs(&findings));
     Ok(findings.iter().any(|finding| finding.stops))
+}
+
+/// Prints what a rollback without an API cannot check.
+pub fn warn_without_api(change: &Change<'_>) {
+    if takes_master_to_0_7(change) {
+        print!("{}", paragraphs(&[notes::manifests::unchecked("no master serves".into())]));
+    }
+}
+
+fn takes_master_to_0_7(change: &Change<'_>) -> bool {
+    change.remote.machine.service == Service::SERVER && notes::returns_to_0_7(&change.from.version, &change.to.version)
 }
 
 /// Returns the part of the step from `from` to `to` that is beyond the version `own`.

@@ -1,6 +1,8 @@
 //! Tests HelmCharts with the real `helm` binary: values, repositories, adoption of existing releases, permissions, interrupted runs, and
 //! data that must not be deleted.
 
+mod release;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -35,6 +37,10 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi} } }
 {{ if .Values.extra }}
 ---
 {{ toYaml .Values.extra }}
+{{ end }}
+{{ with .Values.text }}
+---
+{{ . }}
 {{ end }}
 {{ if .Values.hook }}
 ---
@@ -384,8 +390,8 @@ fn release_is_upgraded_while_the_webhooks_of_its_data_are_down() -> Result<()> {
     };
     let down = json!({"service": {"namespace": "default", "name": "missing"}});
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
-    let versions =
-        ["v1beta1", "v1"].map(|name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema}));
+    let versions = ["v1beta1", "v1"]
+        .map(|name| json!({"name": name, "served": true, "storage": name == "v1beta1", "schema": schema}));
     let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "carts.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "carts", "kind": "Cart"}, "versions": versions,
@@ -396,8 +402,13 @@ fn release_is_upgraded_while_the_webhooks_of_its_data_are_down() -> Result<()> {
         setup.shows("shop", &format!("{revision}:{revision}::"))
     };
     deploy(1)?;
-    prints(&setup.kubectl, "get carts -o name", "")?;
-    setup.apply(&json!({"apiVersion": "example.com/v1", "kind": "Cart", "metadata": {"name": "one"}}))?;
+    prints(&setup.kubectl, "get carts.v1beta1.example.com -o name", "")?;
+    setup.apply(&json!({"apiVersion": "example.com/v1beta1", "kind": "Cart", "metadata": {"name": "one"}}))?;
+    let uid = setup.kubectl.run("get carts.v1beta1.example.com one -o jsonpath={.metadata.uid}")?;
+    let owner = json!({"apiVersion": "example.com/v1beta1", "kind": "Cart", "name": "one", "uid": uid});
+    setup
+        .kubectl
+        .run(&format!("patch pvc data --type=merge -p {}", json!({"metadata": {"ownerReferences": [owner]}})))?;
     deploy(2)?;
 
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["persistentvolumeclaims"], "operations": ["UPDATE"]});
@@ -430,7 +441,7 @@ fn release_keeps_its_values_when_its_helm_chart_and_its_config_leave_their_manif
 
 #[test]
 fn objects_that_are_exported_edited_and_saved_as_a_manifest_come_to_rest() -> Result<()> {
-    /// Longer than the interval at which add-ons are applied again.
+    /// Longer than the interval at which add-ons are retried.
     const QUIET: Duration = Duration::from_secs(11);
     let Some(setup) = Setup::new()? else {
         return Ok(());
