@@ -103,7 +103,7 @@ def explains_its_logs(page: Page) -> None:
 
 def keeps_a_filter_with_its_section(page: Page) -> None:
     open_section(page, "Pods")
-    page.get_by_label("Filter").fill("no such pod")
+    page.get_by_label("Filter").fill("unheard-of")
     page.get_by_role("combobox").select_option("default")
     page.reload()
     shows(page, "Nothing matches the filter.")
