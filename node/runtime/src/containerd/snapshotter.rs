@@ -18,19 +18,22 @@ const RECORD: &str = "xebec-snapshotter";
 /// Chooses containerd's snapshotter. It is `named` if that is set, or else the one that the node has used so far, or else the best one that
 /// the disk supports. `root` is containerd's root directory.
 pub(super) fn choose(root: &Path, named: Option<&str>) -> String {
-    let recorded = recorded(root);
-    let chosen = named.or(recorded.as_deref());
-    // On a full disk nothing can be found out, and the next start tries again.
-    let Some(chosen) = chosen.or_else(|| detect(root)) else {
-        return OVERLAYFS.into();
-    };
-    if Some(chosen) != recorded.as_deref() {
-        tracing::info!(snapshotter = chosen, "chose containerd's snapshotter");
-        // If this fails, the next start comes to the same choice.
-        let _ = std::fs::create_dir_all(root);
-        let _ = atomic_file::write(&root.join(RECORD), chosen, 0o644);
+    if let Some(chosen) = named.map(str::to_owned).or_else(|| recorded(root)) {
+        return chosen;
     }
-    chosen.into()
+    // On a full disk nothing can be found out, and the next start tries again.
+    detect(root).inspect(|detected| record(root, detected)).unwrap_or(OVERLAYFS).into()
+}
+
+/// Records the snapshotter that the node uses. Call it for a configured one only once containerd serves CRI with it, or a wrong name would
+/// outlive its setting.
+pub(super) fn record(root: &Path, snapshotter: &str) {
+    // If this fails, the next start comes to the same choice.
+    if recorded(root).as_deref() != Some(snapshotter)
+        && atomic_file::write(&root.join(RECORD), snapshotter, 0o644).is_ok()
+    {
+        tracing::info!(snapshotter, "chose containerd's snapshotter");
+    }
 }
 
 pub(super) fn recorded(root: &Path) -> Option<String> {
@@ -99,13 +102,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_keeps_its_snapshotter_until_another_one_is_configured() {
+    fn a_node_keeps_its_snapshotter_until_another_one_has_worked() {
         let root = tempfile::tempdir().expect("a directory");
         let root = root.path();
         let snapshot = directory(root, NATIVE).join("snapshots/1");
         std::fs::create_dir_all(snapshot).expect("a snapshot of an earlier version");
         assert_eq!(choose(root, None), NATIVE);
         assert_eq!(choose(root, Some("btrfs")), "btrfs");
+        assert_eq!(choose(root, None), NATIVE);
+        record(root, "btrfs");
         assert_eq!(choose(root, None), "btrfs");
     }
 }

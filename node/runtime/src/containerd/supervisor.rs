@@ -16,7 +16,8 @@ use super::config::{Plugins, render};
 use super::desired::Desired;
 use super::fingerprint::Fingerprint;
 use super::{
-    Containerd, ContainerdError, default_socket, leaked_shims, log_file, process, recovery, state_dir, write_if_changed,
+    Containerd, ContainerdError, default_socket, leaked_shims, log_file, process, recovery, snapshotter, state_dir,
+    write_if_changed,
 };
 use crate::cri::{Cri, Hold};
 
@@ -225,6 +226,10 @@ impl Containerd {
         let changes = desired.changes_since(running).join(", ");
         if changes.is_empty() && has_responded {
             default_socket::link(&self.paths.socket);
+            // Without the flag, the snapshotter is recorded already, or only a guess.
+            if let Some(named) = &self.options.runtime.snapshotter {
+                snapshotter::record(&self.paths.root, named);
+            }
             let publish = |known: &mut Option<_>| known.replace(handlers.clone()) != Some(handlers);
             self.handlers.send_if_modified(publish);
         }
