@@ -322,7 +322,9 @@ mod tests {
         let older = "#!/bin/sh\necho xebec 0.5.0";
         std::fs::write(path.join("xebec"), "newer").unwrap();
         keep_previous(path, older);
-        let service = Service::start(path, path, path);
+        let mut service = Service::start(path, path, path);
+        // Without this flag, the implementation of uutils flushes every file system.
+        service.functions = r#"sync() { [ "$1" = -f ]; }"#;
         for step in ["stage-previous", "reinstall", "clear"] {
             assert!(service.run([step, ""]).status.success(), "{step}");
         }

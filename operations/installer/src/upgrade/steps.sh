@@ -11,15 +11,15 @@ quietly() { said=$("$@" 2>&1) || fail "$said"; }
 property() { systemctl show --value --property "$1" "$unit"; }
 # Checksum and version of a binary.
 describe() { version=$("$1" --version) && echo "$(sha256sum <"$1" | cut -d ' ' -f 1) ${version#xebec }"; }
-# Whole or not at all, also if power fails.
+# Whole or not at all, also if power fails. Without -f, the sync of uutils flushes every file system, and hangs with any of them.
 put() {
     rm -f "$2.part"
-    { install -m 755 "$1" "$2.part" && sync "$2.part" && mv "$2.part" "$2"; } || { rm -f "$2.part"; return 1; }
+    { install -m 755 "$1" "$2.part" && sync -f "$2.part" && mv "$2.part" "$2"; } || { rm -f "$2.part"; return 1; }
 }
 # Like put, but by a hard link where that is possible, which works on a full disk.
 place() {
     [ "$(stat -L -c %d:%i "$1")" != "$(stat -L -c %d:%i "$2" 2>/dev/null)" ] || return 0
-    { ln -fL "$1" "$2.part" 2>/dev/null && sync "$2.part" && mv "$2.part" "$2"; } || put "$1" "$2"
+    { ln -fL "$1" "$2.part" 2>/dev/null && sync -f "$2.part" && mv "$2.part" "$2"; } || put "$1" "$2"
 }
 # The files that the service has open. Some close meanwhile, at which one implementation of readlink stops.
 open_files() { find "$process/fd/" -type l -printf '%l\n' 2>/dev/null || true; }
