@@ -21,7 +21,6 @@ pub mod k3s;
 pub mod kubeconfig;
 pub mod kubelet;
 pub mod kubernetes;
-mod layers;
 mod logging;
 mod maturity;
 pub mod metrics;
@@ -41,7 +40,6 @@ pub mod secrets_encrypt;
 pub mod security;
 pub mod serving;
 pub mod snapshot;
-mod sources;
 pub mod state;
 pub mod store_auth;
 pub mod timers;
@@ -59,7 +57,7 @@ pub use token::{TokenArgs, TokenCommand};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgAction, Args, Parser, Subcommand};
 use control_plane::{ControllerList, SchedulerConfiguration};
 use file_util::text_file;
 use flag_sources::boolean;
@@ -76,8 +74,8 @@ pub struct Cli {
 pub enum Command {
     /// Install a master, a node or a witness on this machine as a systemd service, and start it.
     ///
-    /// The flags are saved in /etc/xebec. Running it again adds flags to that configuration, and restarts the service only if
-    /// something has changed.
+    /// The flags are saved in /etc/xebec. Running it again changes the flags that it names, or with --config the whole configuration, and
+    /// restarts the service only if something has changed.
     Install(install::InstallArgs),
     /// Stop and remove the service, its containers and its network. Data is kept unless --purge is given.
     Uninstall(install::UninstallArgs),
@@ -163,7 +161,7 @@ pub enum Command {
     Undo(history::UndoArgs),
     /// Show the cluster at a glance: API, nodes, certificates, and all problems with their fixes.
     Status(StatusArgs),
-    /// Open a live, read-only page of the cluster in the browser.
+    /// Serve a live, read-only page of the cluster for your browser.
     ///
     /// It is served on loopback behind a one-time link, and shows what the kubeconfig's user may see.
     Ui(ui::UiArgs),
@@ -253,7 +251,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
     /// YAML file with the same names as these flags, e.g. `https-port: 6443`, or k3s' config.yaml; FILE.d/*.yaml is read too.
-    /// Command-line flags take precedence.
+    /// May be repeated. Later files and command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Address that the API listens on. With an IPv6 advertise address, 0.0.0.0 means both families, as `::` does.
@@ -403,7 +401,7 @@ pub struct AgentArgs {
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
     /// YAML file with the same names as these flags, e.g. `node-name: edge-1`, or k3s' config.yaml; FILE.d/*.yaml is read too.
-    /// Command-line flags take precedence.
+    /// May be repeated. Later files and command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Name of the Node object [default: the hostname].

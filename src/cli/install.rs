@@ -77,18 +77,15 @@ pub struct InstallArgs {
     /// Continue even if `xebec check` finds errors.
     #[arg(long, global = true)]
     pub skip_checks: bool,
+    /// Remove the installed settings that the files of --config lack.
+    #[arg(long, global = true)]
+    pub prune: bool,
     /// The entries of the configuration file; none if the installed file has them all.
     #[arg(skip)]
     pub settings: Option<Map<String, Value>>,
     /// The names of the settings that differ from the installed ones.
     #[arg(skip)]
     pub changed_settings: Vec<String>,
-    /// The record of which file has given which setting; none if the installed record is current.
-    #[arg(skip)]
-    pub sources: Option<String>,
-    /// Whether this command was given an --agent-token, as opposed to the installed configuration having one.
-    #[arg(skip)]
-    pub gives_agent_token: bool,
     /// Whether this is a step of `xebec migrate`, which disables the former service afterwards.
     #[arg(skip)]
     pub is_migration: bool,
@@ -164,13 +161,15 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
 
 /// Adds a value of a repeated flag once. Of several `NAME=VALUE` the last one counts, so one that has been overridden moves to the end.
 fn add(values: &mut Vec<Value>, value: Value) {
-    fn name(value: &Value) -> Option<&str> {
-        value.as_str()?.split('=').next()
-    }
-    if values.iter().rfind(|one| name(one) == name(&value)) != Some(&value) {
+    if values.iter().rfind(|one| item_name(one) == item_name(&value)) != Some(&value) {
         values.retain(|one| *one != value);
         values.push(value);
     }
+}
+
+/// Returns an item of a list, or its `NAME` if it is a `NAME=VALUE`.
+pub fn item_name(item: &Value) -> &str {
+    flag_sources::k3s::split(item.as_str().unwrap_or_default()).0
 }
 
 #[cfg(test)]

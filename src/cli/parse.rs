@@ -14,9 +14,8 @@ use machine::service::Service;
 
 use super::flags::describe;
 use super::install::{CheckArgs, InstallArgs, Role};
-use super::layers::Layers;
-use super::request::{Request, without};
-use super::{Cli, Command, help, sources};
+use super::request::Request;
+use super::{Cli, Command, help};
 
 const STORE: &str = "store";
 
@@ -58,20 +57,25 @@ pub fn parse_flags(
     let environment: Environment = environment.into_iter().collect();
     let name = arguments.get(1).cloned().unwrap_or_default();
     k3s::check_command(&name)?;
-    let file = file_of(&arguments, &environment);
+    let named = files_of(&arguments, &environment);
     if name == "install" || name == "check" {
-        return parse_with_role(arguments, file, &environment);
+        return parse_with_role(arguments, &named, &environment);
     }
     let Some(service) = Service::ALL.into_iter().find(|service| name == service.role) else {
         return Ok(Cli::from_arg_matches(&help::command().get_matches_from(arguments))?);
     };
-    let file = file.as_deref().map(Configuration::WithDropIns);
-    parse_line(&arguments[..2], gather(service, &environment, file, &arguments[2..])?)
+    let mut files = Vec::new();
+    for file in &named {
+        files.extend(Configuration::WithDropIns(file).files()?);
+    }
+    let mut line =
+        translate(&super::k3s::role(service.role), &environment, Configuration::Layers(&files), &arguments[2..])?;
+    add_k3s_notices(&mut line, service, &files, false);
+    parse_line(&arguments[..2], line)
 }
 
-/// Parses the command line of a subcommand that takes a role, such as `server` or `agent`. `install` and `check` add the file `named`
-/// and their flags to the installed configuration.
-fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environment: &Environment) -> Result<Cli> {
+/// Parses the command line of `install` or `check`, which take a role such as `server` or `agent`. `named` are the files of `--config`.
+fn parse_with_role(mut arguments: Vec<OsString>, named: &[PathBuf], environment: &Environment) -> Result<Cli> {
     if arguments.len() == 2 && arguments[1] == "check" {
         arguments.push(Service::configured().next().unwrap_or(Service::SERVER).role.into());
     }
@@ -85,32 +89,40 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environ
         return Ok(Cli::from_arg_matches(&help::command().get_matches_from(arguments))?);
     };
     let (head, rest) = arguments.split_at(place + 1);
-    let takes_over_k3s_files = k3s_files::apply_to(service, named.as_deref());
-    let named = if takes_over_k3s_files && named.is_none() { config_of_k3s()? } else { named };
-    let layers = Layers::find(service, named.as_deref(), environment)?;
-    let request = Request { service, head, rest, environment, layers: &layers };
-    let path = named.as_deref().filter(|_| !layers.named.is_empty()).and_then(sources::key);
-    let change = request.change(path);
-    let (own, files) = (service.config_file(), layers.asked());
-    let asked = without(&files, &own, &change.dropped.removed);
-    let mut cli = parse_line(head, gather(service, &layers.environment, asked, rest)?)?;
-    if let Command::Install(args) = &mut cli.command {
-        args.takes_over_k3s_files = takes_over_k3s_files;
-        request.complete(change, args)?;
+    let takes_over_k3s_files = k3s_files::apply_to(service, named);
+    let mut request = Request::new(service, head, rest, environment)?;
+    named.iter().try_for_each(|file| request.add(file))?;
+    if takes_over_k3s_files && named.is_empty() {
+        request.files = files_of_k3s()?;
+    }
+    let mut line = request.line()?;
+    add_k3s_notices(
+        &mut line,
+        service,
+        &[request.installed_files(), request.files.clone()].concat(),
+        takes_over_k3s_files,
+    );
+    let mut cli = parse_line(head, line)?;
+    match &mut cli.command {
+        Command::Install(args) => {
+            args.takes_over_k3s_files = takes_over_k3s_files;
+            request.complete(args)?;
+        }
+        _ => request.note_removals()?,
     }
     Ok(cli)
 }
 
-/// Returns k3s' configuration file if it or one of its drop-in files exists, and says that it is used.
-fn config_of_k3s() -> Result<Option<PathBuf>> {
-    let file = Path::new(K3S_CONFIG);
-    if !Configuration::WithDropIns(file).files()?.iter().any(|file| file.exists()) {
-        return Ok(None);
+/// Returns k3s' configuration file and its drop-in files if any exists, and says that they are used.
+fn files_of_k3s() -> Result<Vec<PathBuf>> {
+    let mut files = Configuration::WithDropIns(Path::new(K3S_CONFIG)).files()?;
+    files.retain(|file| file.exists());
+    if !files.is_empty() {
+        eprintln!(
+            "note: the first installation takes over the settings of {K3S_CONFIG}; --config=/dev/null leaves k3s' files unread"
+        );
     }
-    eprintln!(
-        "note: the first installation takes over the settings of {K3S_CONFIG}; --config=/dev/null leaves k3s' files unread"
-    );
-    Ok(Some(file.to_owned()))
+    Ok(files)
 }
 
 /// Returns the clap definition of the subcommand `name`, which must exist.
@@ -119,65 +131,57 @@ pub fn subcommand(name: &str) -> clap::Command {
     found.expect("callers name a subcommand")
 }
 
-/// Returns the path of the configuration file from the flag `--config` or `-c`, or else from the environment variable `K3S_CONFIG_FILE`.
-fn file_of(arguments: &[OsString], environment: &Environment) -> Option<PathBuf> {
-    let mut rest = arguments.iter();
+/// Returns the paths of the configuration files from the flags `--config` and `-c`, or else from the environment variable
+/// `K3S_CONFIG_FILE`.
+fn files_of(arguments: &[OsString], environment: &Environment) -> Vec<PathBuf> {
+    let (mut files, mut rest) = (Vec::new(), arguments.iter());
     while let Some(argument) = rest.next() {
-        let text = argument.to_string_lossy();
-        if matches!(&*text, "--config" | "-config" | "-c") {
-            return rest.next().map(PathBuf::from);
-        }
-        if let Some(("--config" | "-config" | "-c", file)) = text.split_once('=') {
-            return Some(file.into());
+        match k3s::split(&argument.to_string_lossy()) {
+            ("--config" | "-config" | "-c", Some(file)) => files.push(file.into()),
+            ("--config" | "-config" | "-c", None) => files.extend(rest.next().map(PathBuf::from)),
+            _ => {}
         }
     }
     let variable = environment.get(OsStr::new("K3S_CONFIG_FILE"));
-    variable.filter(|file| !file.is_empty()).map(PathBuf::from)
+    files.extend(variable.filter(|file| files.is_empty() && !file.is_empty()).map(PathBuf::from));
+    files
 }
 
-/// Collects a role's flags from the environment, the file and the command line. Later sources take precedence.
-pub(super) fn gather(
-    service: Service,
+/// Collects a role's flags from the environment, the files and the command line. Later sources take precedence.
+pub(super) fn translate(
+    role: &k3s::Role,
     environment: &Environment,
-    file: Option<Configuration<'_>>,
+    files: Configuration<'_>,
     arguments: &[OsString],
 ) -> Result<k3s::Line> {
-    let role = super::k3s::role(service.role);
-    let mut translation = Translation::new(&role, environment);
-    if let Some(file) = file {
-        translation.add_configuration(file)?;
-    }
+    let mut translation = Translation::new(role, environment);
+    translation.add_configuration(files)?;
     translation.add(arguments, None);
-    let mut line = translation.finish()?;
-    if file.is_none() && Path::new(K3S_CONFIG).exists() {
+    translation.finish()
+}
+
+/// Adds the notices about k3s' files to a `line` that was read from `files`. `is_copied` tells whether the command takes k3s' files over.
+fn add_k3s_notices(line: &mut k3s::Line, service: Service, files: &[PathBuf], is_copied: bool) {
+    let has_flag = |flag: &str| line.arguments.iter().any(|word| word.to_string_lossy().contains(flag));
+    if files.is_empty() && !has_flag("--config") && Path::new(K3S_CONFIG).exists() {
         line.notices.push(format!("{K3S_CONFIG} has no effect unless --config names it"));
     }
-    let is_of_k3s = match file {
-        Some(Configuration::WithDropIns(file)) => file == Path::new(K3S_CONFIG),
-        Some(Configuration::Layers(files) | Configuration::LayersWithout { files, .. }) => {
-            files.iter().any(|file| file == Path::new(K3S_CONFIG))
-        }
-        Some(Configuration::Alone(_)) | None => false,
-    };
-    let mut words =
-        line.arguments.iter().filter_map(|word| word.to_str()).chain(line.notices.iter().map(String::as_str));
-    if is_of_k3s && service == Service::SERVER && !words.any(|word| word.contains("traefik")) {
+    if !files.iter().any(|file| file == Path::new(K3S_CONFIG)) {
+        return;
+    }
+    if service == Service::SERVER
+        && !has_flag("traefik")
+        && !line.notices.iter().any(|notice| notice.contains("traefik"))
+    {
         line.notices.push(
             "k3s would install Traefik; a new cluster of Xebec gets it only with --ingress-controller traefik".into(),
         );
     }
-    let mut flags = line.arguments.iter().filter_map(|word| word.to_str());
-    let is_copied = matches!(file, Some(Configuration::LayersWithout { .. })) && k3s_files::apply_to(service, None);
-    if is_of_k3s
-        && !is_copied
-        && Path::new(K3S_REGISTRIES).exists()
-        && !flags.any(|flag| flag.starts_with("--private-registry"))
-    {
+    if !is_copied && Path::new(K3S_REGISTRIES).exists() && !has_flag("--private-registry") {
         line.notices.push(format!(
             "{K3S_REGISTRIES} has no effect unless --private-registry names it; Xebec's own is /etc/xebec/registries.yaml"
         ));
     }
-    Ok(line)
 }
 
 /// Parses a command line with clap. `head` is the start of the command line, up to the subcommand such as `server` or `agent`. `line` has

@@ -20,7 +20,8 @@ pub struct WitnessArgs {
     /// Directory for all state.
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// YAML file with the same names as these flags, e.g. `node-name: router`. Command-line flags take precedence.
+    /// YAML file with the same names as these flags, e.g. `node-name: router`. May be repeated. Later files and
+    /// command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Name in `xebec member list`; fixed once it has joined [default: the hostname].

@@ -43,6 +43,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     let node_shutdown = config.shutdown.clone();
     let mut agent = tokio::spawn(node::run(config, Some(enrolled), shutdown.clone()));
     notify_ready();
+    Service::AGENT.finish_installation(args.config.as_deref(), &[&health]);
     let new_address: Option<IpAddr> = tokio::select! {
         () = signals.received() => None,
         new = machine::address_changed(address, args.address_search(), &health), if args.node_ip.is_none() => Some(new),

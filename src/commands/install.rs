@@ -1,6 +1,8 @@
 //! `xebec install`: passes the flags of the chosen role (server, agent or witness) to the installer, together with the preflight checks
 //! that it runs first.
 
+use std::net::Ipv4Addr;
+
 use anyhow::Result;
 use installer::{check, install};
 
@@ -16,12 +18,13 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         no_start: args.no_start,
         settings: args.settings,
         changed_settings: args.changed_settings,
-        sources: args.sources,
-        gives_agent_token: args.gives_agent_token,
+        master: server.map(|server| server.master_options()),
         takes_over_k3s_files: args.takes_over_k3s_files,
         cluster_reset: server.is_some_and(|server| server.cluster_reset),
         kubeconfig_copy: server.and_then(|server| Some(server.kubeconfig.file()?.path)),
-        on_loopback: server.is_some_and(|server| server.specific_bind_address().is_none()),
+        local_api: server.map(|server| {
+            (server.specific_bind_address().unwrap_or(Ipv4Addr::LOCALHOST.into()), server.https_port).into()
+        }),
     };
     let preflight = async || {
         if args.no_start || args.skip_checks {

@@ -216,6 +216,7 @@ async fn serve(
         }
     };
     notify_ready();
+    Service::SERVER.finish_installation(args.config.as_deref(), &[&resolved.health, &resolved.node_health]);
     let api = SocketAddr::new(resolved.advertise_address, args.https_port);
     tracing::info!(api = %format_args!("https://{api}"), kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
 
@@ -339,6 +340,7 @@ async fn start_serving(
     let history = journal::prepare(args, &store, &mut extensions);
     let issuer = pre_shared::prepare(&keys, &args.master_options(), &mut extensions).await?;
     keys.publish().await?;
+    pre_shared::watch_flag(&args.master_options(), health, lifetime);
     let embedded = Arc::new(EmbeddedStore::new(store.clone()));
     let terms = masters::watch_leadership(store.clone(), lifetime.backoff.clone());
     let control_plane =

@@ -101,6 +101,7 @@ async fn announce(args: &WitnessArgs, store: &Store, name: &str, health: &Health
     masters::check_versions(store, name).await?;
     data_dir::record_version(&args.data_dir, "witness")?;
     notify_ready();
+    Service::WITNESS.finish_installation(args.config.as_deref(), &[health]);
     tracing::info!("xebec witness is ready");
     pending().await
 }

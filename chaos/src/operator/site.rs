@@ -118,7 +118,7 @@ impl Site {
             }
             Action::Install(Flags::None) => "install_again".into(),
             Action::Install(Flags::MaxPods(pods)) => format!("install_again --max-pods {pods}"),
-            Action::Install(Flags::Config) => "install_again --config /usr/local/share/more.yaml".into(),
+            Action::Install(Flags::Config) => "add_file /usr/local/share/more.yaml".into(),
             Action::Install(Flags::NoStart) => "install_again --no-start".into(),
             Action::Edit(pods) => format!("edit {pods}"),
             Action::ChangeDataDir { moves_data } => format!("change_data_dir {moves_data}"),

@@ -86,7 +86,7 @@ pub enum Token {
 pub enum Flags {
     None,
     MaxPods(u64),
-    /// `--config`, with a file that has only an unrelated setting.
+    /// `--config`, with the installed file and one that has only an unrelated setting.
     Config,
     NoStart,
 }

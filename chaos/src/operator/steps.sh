@@ -10,6 +10,7 @@ config=/etc/xebec/$role.yaml unit=xebec-$role
 
 kubectl() { GOGC=off command kubectl --kubeconfig $server/admin.kubeconfig "$@"; }
 install_again() { xebec install $role "$@"; }
+add_file() { install_again --config $config --config "$1"; }
 decline() { echo n | script --quiet --return --command "$*" /dev/null; }
 undo() { xebec undo --since "$(cat since)" --yes "$@"; }
 

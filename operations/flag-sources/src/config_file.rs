@@ -6,11 +6,10 @@ mod drop_ins;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use file_util::text_file;
 use kubelet_config::yaml;
 use serde_json::{Map, Value};
 
-use crate::{Flag, Flags, Takes, ValueType};
+use crate::{Flag, Flags, Takes, ValueType, streams};
 pub use drop_ins::Configuration;
 
 /// The flags that take a whole list as one value. If such a flag is given twice, the last value replaces the earlier one.
@@ -27,8 +26,7 @@ const WHOLE_LISTS: [&str; 8] = [
 
 /// Reads a configuration file, and returns its keys and values.
 pub fn read(file: &Path, command: &Flags) -> Result<Map<String, Value>> {
-    let text =
-        text_file::read(file).with_context(|| format!("cannot read the configuration file {}", file.display()))?;
+    let text = streams::read(file).with_context(|| format!("cannot read the configuration file {}", file.display()))?;
     parse(&text, command).with_context(|| in_file(file))
 }
 

@@ -13,7 +13,7 @@ use anyhow::{Result, bail, ensure};
 use features::Switch;
 
 use crate::config_file::Configuration;
-use crate::{Flags, Takes, boolean};
+use crate::{Flags, Takes, boolean, streams};
 pub use table::long_name;
 use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 
@@ -257,9 +257,12 @@ impl<'c> Translation<'c> {
                     }
                 }
             }
-            Some(Effect::TokenFile) => match config_files::read(value.unwrap_or_default().as_ref()) {
+            Some(Effect::TokenFile) => match streams::read(value.unwrap_or_default().as_ref()) {
                 Ok(token) => self.set(origin, name.trim_end_matches("-file"), Some(token.trim())),
-                Err(error) => self.errors.push(format!("{origin}: {error}")),
+                Err(cause) => {
+                    let error = config_files::ConfigError::Read { path: value.unwrap_or_default().into(), cause };
+                    self.errors.push(format!("{origin}: {error}"))
+                }
             },
             Some(Effect::FeatureGates) => self.feature_gates(origin, value.unwrap_or_default()),
             Some(Effect::RuntimeConfig) => {

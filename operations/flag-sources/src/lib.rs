@@ -7,6 +7,7 @@ pub mod config_file;
 pub mod etcd;
 mod flags;
 pub mod k3s;
+mod streams;
 
 pub use flags::{Flag, Flags, Takes, ValueType};
 

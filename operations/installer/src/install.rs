@@ -7,12 +7,14 @@
 mod access;
 mod cluster_flags;
 mod former_role;
+mod ignored;
 mod interrupt;
 mod node_checks;
 mod observe;
 mod undo;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -47,18 +49,16 @@ pub struct Options {
     pub settings: Option<Map<String, Value>>,
     /// The names of the settings that differ from the installed ones. The list is empty at a first installation.
     pub changed_settings: Vec<String>,
-    /// The record of which file has given which setting; `None` if the installed record is current.
-    pub sources: Option<String>,
-    /// Whether the command was given an `--agent-token`.
-    pub gives_agent_token: bool,
+    /// The flags with which a master founds or joins its cluster, or `None` for another role.
+    pub master: Option<masters::Options>,
     /// Whether the flags for the master's service include `--cluster-reset`. That flag is not allowed in an installed service.
     pub cluster_reset: bool,
     /// Whether to copy the files that were written for k3s.
     pub takes_over_k3s_files: bool,
     /// Where a master writes a copy of the admin kubeconfig.
     pub kubeconfig_copy: Option<PathBuf>,
-    /// Whether a master's API also listens on loopback.
-    pub on_loopback: bool,
+    /// Where a master's API is reached from its own machine.
+    pub local_api: Option<SocketAddr>,
 }
 
 /// Runs `xebec install`. `preflight` runs the checks that must pass before anything is written.
@@ -69,14 +69,15 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     let former = FormerRole::find(&args).await?;
     refuse_what_cannot_be(&args)?;
     Token::from_flag(role.token.as_deref()).context("--token")?;
+    ignored::reject_changes(&args)?;
     preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
-    confirm_downgrade(service)?;
+    reject_downgrade(service)?;
     let program = install_binary(service)?;
     let former = former.as_ref();
     if args.no_start {
         write(&args, former, program).await?;
         println!("It was not started, because of --no-start.");
-        return former.map_or(Ok(()), FormerRole::forget);
+        return succeed(&args, former);
     }
     let (before, interrupted) = (Before::read(role).await?, interrupt::watch()?);
     let attempt = async {
@@ -92,7 +93,7 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         if service == Service::SERVER && args.kubeconfig_copy.as_deref() != Some(Path::new(SHARED)) {
             pki::make_private(Path::new(SHARED))?;
         }
-        return former.map_or(Ok(()), FormerRole::forget);
+        return succeed(&args, former);
     };
     let undone = match former {
         Some(former) => former.undo(role, &before, program).await,
@@ -101,6 +102,25 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     let state = undone.unwrap_or_else(|second| format!("Undoing this has failed too: {}", describe(&second)));
     let fix = advice(&error).map_or_else(String::new, |advice| format!("\nfix: {advice}"));
     bail!("{}\n{state}{fix}", describe(&error))
+}
+
+fn succeed(args: &Options, former: Option<&FormerRole>) -> Result<()> {
+    finish(args.role.service)?;
+    former.map_or(Ok(()), FormerRole::forget)?;
+    // A master that has started has written the file by now.
+    if let Some(api) = args.local_api
+        && let Err(error) =
+            admin::kubeconfig::root::prepare(&std::path::absolute(ClusterAccess::at(&args.role.data_dir).path())?, api)
+    {
+        say(format_args!("warning: root has no kubeconfig: {}", describe(&error)));
+    }
+    Ok(())
+}
+
+/// Removes the records of earlier installations of `service`.
+fn finish(service: Service) -> Result<()> {
+    atomic_file::remove(&service.sources_file())?;
+    Ok(atomic_file::remove(&service.unfinished_file())?)
 }
 
 /// Returns the file that keeps a second installation from starting, since each would write the settings without those of the other.
@@ -117,9 +137,15 @@ fn lock(path: &Path) -> Result<fs::File> {
 /// is unchanged, and it has the token if it still has to join.
 async fn write(args: &Options, former: Option<&FormerRole>, program: &str) -> Result<bool> {
     let (role, service) = (&args.role, args.role.service);
-    let unused_tokens = unused_tokens(args).await;
+    ignored::warn_of_token(args).await;
     let is_new_unit = install_unit(service, program, role)?;
     create_config_dir()?;
+    let is_first =
+        !service.config_file().exists() && !role.has_begun() && !Service::configured().any(Service::has_joined);
+    if is_first || service.unfinished_file().exists() {
+        let taken_over = if args.takes_over_k3s_files { k3s_files::CONFIG } else { "" };
+        atomic_file::write(&service.unfinished_file(), taken_over, 0o644)?;
+    }
     if args.takes_over_k3s_files {
         k3s_files::take_over(role)?;
     }
@@ -128,14 +154,6 @@ async fn write(args: &Options, former: Option<&FormerRole>, program: &str) -> Re
         if !args.changed_settings.is_empty() {
             say(format_args!("These settings have changed: {}.", args.changed_settings.join(", ")));
         }
-    }
-    if let Some(sources) = &args.sources {
-        atomic_file::write_private(&service.sources_file(), sources)?;
-    }
-    for (flag, command) in unused_tokens {
-        say(format_args!(
-            "This machine stays in its cluster, so {flag} has no effect; `{command}` changes the pre-shared token."
-        ));
     }
     if let Some(former) = former {
         former.stop(service)?;
@@ -154,21 +172,6 @@ async fn write(args: &Options, former: Option<&FormerRole>, program: &str) -> Re
     service.init().enable()?;
     say(format_args!("{} is installed; its configuration is {}.", service.name(), service.config_file().display()));
     Ok(has_the_token && !is_new_unit)
-}
-
-/// Returns the flags with a pre-shared token that was given but changes nothing, each with the command that would change that token.
-async fn unused_tokens(args: &Options) -> Vec<(&'static str, &'static str)> {
-    let role = &args.role;
-    // An imported cluster has data too, but takes its tokens at its first start.
-    let has_run = role.has_begun() && role.service.data_dir_record().exists();
-    let mut unused = Vec::new();
-    if has_run && role.pre_shared_token().is_some() && !observe::must_join_again(role).await {
-        unused.push(("--token", "xebec token rotate"));
-    }
-    if has_run && args.gives_agent_token {
-        unused.push(("--agent-token", "xebec token rotate --agent"));
-    }
-    unused
 }
 
 /// Writes the definition of `service` for the init system, and returns whether it has changed.
@@ -207,14 +210,19 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
         ));
         return Ok(());
     }
-    if !worked || !is_current || needs_token {
+    let former_api = observe::api_url(role).await;
+    if !worked || !is_current || needs_token || observe::lacks_node(role).await {
         start(service).await?;
     }
     // The service has read it, and it lets others join.
     service.set_token(None)?;
     say(observe::outcome(role).await?);
-    if service == Service::SERVER {
-        show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone(), args.on_loopback)?;
+    if let Some(api) = args.local_api {
+        ignored::warn(args);
+        if let Some(warning) = observe::moved_api(role, former_api).await {
+            say(format_args!("warning: {warning}"));
+        }
+        show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone(), api.ip().is_loopback())?;
     }
     Ok(())
 }
@@ -260,6 +268,13 @@ fn install_config(service: Service, text: &str) -> Result<()> {
 fn install_binary(service: Service) -> Result<&'static str> {
     let own = std::env::current_exe()?;
     if own == Path::new(PACKAGED) && service.has_packaged_unit() {
+        // It comes first on the PATH, where a script would install it again.
+        let local = Path::new(LOCAL);
+        let is_own_file = local.canonicalize().is_ok_and(|real| real != own) && !local.is_symlink();
+        if is_own_file && !service::is_read_only(local) && version_of(LOCAL).is_some_and(|its| its <= version::own()) {
+            atomic_file::remove(local)?;
+            println!("{LOCAL} was removed, because it hid the package's binary. In an open shell, run `hash -r`.");
+        }
         return Ok(PACKAGED);
     }
     let is_local = own == Path::new(LOCAL) || !service::is_read_only(Path::new(LOCAL));
@@ -268,16 +283,22 @@ fn install_binary(service: Service) -> Result<&'static str> {
     Ok(program)
 }
 
-/// Says if the service runs a later version than this one, and at a terminal asks for confirmation.
-fn confirm_downgrade(service: Service) -> Result<()> {
-    let program = service.init().pid().map_or_else(|| LOCAL.to_owned(), |pid| format!("/proc/{pid}/exe"));
-    let printed = machine::output(&program, &["--version"]).unwrap_or_default();
-    let installed = printed.split_whitespace().nth(1).and_then(|word| word.parse::<version::Version>().ok());
-    let Some(installed) = installed.filter(|installed| *installed > version::own()) else {
-        return Ok(());
-    };
-    println!("This is a downgrade from {installed} to {}.", version::own());
-    admin::prompt::confirm_at_terminal("Downgrade?")
+/// Fails if the service runs a later version than this one. A stopped service is no obstacle, because that is the way back by hand.
+fn reject_downgrade(service: Service) -> Result<()> {
+    let running = service.init().pid().and_then(|pid| version_of(&format!("/proc/{pid}/exe")));
+    match running.filter(|running| *running > version::own()) {
+        Some(running) => bail!(
+            "nothing was installed: the service runs Xebec {running}, and this binary is {}; use the service's binary, or go back with \
+             `xebec upgrade --rollback`, or by hand after `{}`",
+            version::own(),
+            service.init().command("stop")
+        ),
+        None => Ok(()),
+    }
+}
+
+fn version_of(program: &str) -> Option<version::Version> {
+    machine::output(program, &["--version"]).ok()?.split_whitespace().nth(1)?.parse().ok()
 }
 
 fn provide_images(data_dir: &Path) -> Result<()> {

@@ -2,7 +2,7 @@
 //! that no service reads them.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use file_util::atomic_file::private_folder;
@@ -27,11 +27,14 @@ const ENABLED: [(&str, &str); 2] = [
     ("etc/runlevels/default", "rc-update delete"),
 ];
 
-/// Returns whether an installation of `service` takes the files over. `named` is the file of `--config`.
-pub fn apply_to(service: Service, named: Option<&Path>) -> bool {
+/// Returns whether an installation of `service` takes the files over. `named` are the files of `--config`. Until a first installation that
+/// has read the files works, the next one reads them again.
+pub fn apply_to(service: Service, named: &[PathBuf]) -> bool {
+    let may_repeat =
+        |installed: Service| fs::read(installed.unfinished_file()).is_ok_and(|text| text == CONFIG.as_bytes());
     service != Service::WITNESS
-        && named.is_none_or(|file| file == Path::new(CONFIG))
-        && Service::configured().next().is_none()
+        && named.iter().all(|file| file == Path::new(CONFIG))
+        && Service::configured().all(may_repeat)
         && !is_in_use(Path::new("/"))
 }
 

@@ -116,11 +116,14 @@ async fn lacks_every_ca(url: &str, trusted: &Path) -> bool {
     !hashes.is_empty()
 }
 
-/// Returns a client of the master at `url` with the certificate of the agent in `data_dir`. Its requests succeed only if the cluster
-/// accepts the agent.
-pub fn agent_client(data_dir: &Path, url: &str) -> Result<Client> {
+/// Returns clients with the certificate of the agent in `data_dir`, for the master at `url` and for the others that the agent knows. Their
+/// requests succeed only if the cluster accepts the agent.
+pub fn agent_clients(data_dir: &Path, url: &str) -> Result<Vec<Client>> {
     let identity = data_dir.join("agent/pki/client.pem");
-    client(url, &data_dir.join(AGENT_CA), &identity, &identity)
+    let connect = |url| client(url, &data_dir.join(AGENT_CA), &identity, &identity);
+    let known = text_file::read(data_dir.join("agent/pki/servers")).unwrap_or_default();
+    let others = known.lines().filter(|other| *other != url).flat_map(connect);
+    Ok([connect(url)?].into_iter().chain(others).collect())
 }
 
 fn client(url: &str, ca: &Path, certificate: &Path, key: &Path) -> Result<Client> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use admin::cluster::{ClusterAccess, SHARED};
-use admin::member::Members;
+use admin::member::{Member, Members};
 use admin::{kubeconfig, member, poll};
 use anyhow::{Context, Result, bail, ensure};
 use file_util::atomic_file;
@@ -72,6 +72,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             service.data_dir_record(),
             service.environment_file(),
             service.sources_file(),
+            service.unfinished_file(),
             config,
             SHARED.into(),
             service::OFFLINE_KEY.into(),
@@ -146,6 +147,12 @@ fn has_other_masters(masters: &Members) -> bool {
     masters.members.iter().any(|master| master.id != masters.own.id && master.votes && !master.witness)
 }
 
+/// Returns the witness if it is down, and this master's leaving would leave it with a single master.
+fn blocking_witness(masters: &Members) -> Option<&Member> {
+    let has_two_masters = masters.members.iter().filter(|member| member.votes && !member.witness).count() == 2;
+    masters.members.iter().find(|member| has_two_masters && member.witness && member.problems.is_none())
+}
+
 /// Removes this master from the cluster, because the other masters would otherwise count on its vote.
 async fn leave_cluster(data_dir: &Path, masters: &Members) -> Result<()> {
     let cluster = ClusterAccess::at(data_dir);
@@ -154,13 +161,23 @@ async fn leave_cluster(data_dir: &Path, masters: &Members) -> Result<()> {
     let mut others = masters.members.iter().filter(|master| master.id != *own);
     let other = others.find_map(|master| master.api_url.as_deref());
     let other = cluster.client_of(other.context("no other master is running")?).await?;
-    poll::until(LEAVE_TIMEOUT, async || {
-        if member::list(&other).await?.members.iter().any(|master| master.id == *own) {
-            member::remove(&other, own).await?;
-        }
-        Ok(())
-    })
-    .await?;
+    let remove = async |id: &str| {
+        poll::until(LEAVE_TIMEOUT, async || {
+            if member::list(&other).await?.members.iter().any(|member| member.id == id) {
+                member::remove(&other, id).await?;
+            }
+            Ok(())
+        })
+        .await
+    };
+    if let Some(witness) = blocking_witness(masters) {
+        remove(&witness.id).await?;
+        println!(
+            "The witness {} was removed, because it is down, and the last master would have no quorum.",
+            witness.name
+        );
+    }
+    remove(own).await?;
     println!("This master has left its cluster.");
     Ok(())
 }

@@ -6,12 +6,14 @@ mod systemd;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Result;
 use aws_lc_rs::digest::{SHA256, digest};
 use file_util::atomic_file;
 use flag_sources::config_file::Configuration;
 use flag_sources::{Flag, Flags, ValueType};
+use health::Health;
 use masters::data_dir::DATA_DIR;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
@@ -28,6 +30,8 @@ pub const PACKAGED: &str = "/usr/bin/xebec";
 pub const LOCAL: &str = "/usr/local/bin/xebec";
 /// The path at which the binary is installed if `/usr` is read-only.
 pub const OPT: &str = "/opt/bin/xebec";
+/// How often the service of an unfinished installation looks whether it works. Most checks pass until their part has tried to work.
+const FINISH_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -104,9 +108,32 @@ impl Service {
         self.config_file().with_extension("yaml.previous")
     }
 
-    /// Returns the path of the file that records which settings each path of `xebec install --config` has given.
+    /// Returns the path of the file in which Xebec 0.7 recorded which settings each path of `xebec install --config` had given. It is
+    /// only deleted, because after a rollback an outdated record would remove settings.
     pub fn sources_file(self) -> PathBuf {
         self.config_file().with_extension("sources.json")
+    }
+
+    /// Returns the path of the file that exists from the start of a machine's first installation until the machine has worked.
+    pub fn unfinished_file(self) -> PathBuf {
+        self.config_file().with_extension("unfinished")
+    }
+
+    /// Removes [`Self::unfinished_file`] once the service has no problem, since a machine may come to work after `xebec install` has given
+    /// up. `config` is the process's `--config`.
+    pub fn finish_installation(self, config: Option<&Path>, parts: &[&Health]) {
+        let (file, parts) = (self.unfinished_file(), Vec::from_iter(parts.iter().copied().cloned()));
+        if self.is_installed_with(config) {
+            tokio::spawn(async move {
+                while file.exists() {
+                    tokio::time::sleep(FINISH_PERIOD).await;
+                    if parts.iter().all(|part| part.problems().is_empty()) {
+                        // The next round tries again.
+                        let _ = atomic_file::remove(&file);
+                    }
+                }
+            });
+        }
     }
 
     pub fn environment_file(self) -> PathBuf {

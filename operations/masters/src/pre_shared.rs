@@ -4,6 +4,7 @@
 //! Instead, a machine and a master prove to each other that they know it (module `handshake`). The machine then receives an ordinary join
 //! token (`client`, `api`), and joins with that. The store holds the pre-shared tokens in encrypted form (`record`).
 
+pub mod agent_flag;
 mod api;
 mod client;
 mod handshake;

@@ -8,6 +8,7 @@ use control_plane::ControlPlane;
 use health::Health;
 use masters::Options;
 use masters::keys::Keys;
+use masters::pre_shared::agent_flag::AgentFlag;
 use masters::pre_shared::{Api, Issuer, adopt_flags};
 use pki::Pki;
 
@@ -24,6 +25,12 @@ pub(super) async fn prepare(
     let (api, issuer) = Api::new(keys.clone());
     extensions.push(Arc::new(api));
     Ok(issuer)
+}
+
+/// Starts the check of `--agent-token`.
+pub(super) fn watch_flag(options: &Options, health: &Health, lifetime: &Lifetime) {
+    let watch = AgentFlag::of(options).watch(health.clone());
+    lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(watch));
 }
 
 /// Starts the issuer of join tokens. It is called once this master has all the files that a joining master receives.

@@ -4,6 +4,7 @@
 //! tools add other clusters to this file, and the master would overwrite them.
 
 use std::fs::DirBuilder;
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -23,6 +24,12 @@ pub fn create(admin: &Path, on_loopback: bool) -> bool {
     file_of_root().is_some_and(|file| create_at(&file, admin, on_loopback).unwrap_or(false))
 }
 
+/// Creates root's kubeconfig for a master that has not started yet, and whose API will be at `api`. An existing file is left unchanged.
+pub fn prepare(admin: &Path, api: SocketAddr) -> Result<()> {
+    let file = file_of_root().filter(|file| file.symlink_metadata().is_err());
+    file.map_or(Ok(()), |file| write(&file, admin, &format!("https://{api}").into()))
+}
+
 /// Removes the kubeconfig of root that [`create`] wrote, unless other clusters or users were added to it.
 pub fn remove(admin: &Path) -> Result<()> {
     let file = file_of_root().filter(|file| is_only_for(file, admin));
@@ -38,9 +45,10 @@ fn create_at(file: &Path, admin: &Path, on_loopback: bool) -> Result<bool> {
     if on_loopback && let Some((_, port)) = server.as_str().and_then(|url| url.rsplit_once(':')) {
         server = format!("{LOOPBACK}{port}").into();
     }
-    if exists {
-        return update_server(file, server).map(|()| true);
-    }
+    if exists { update_server(file, server) } else { write(file, admin, &server) }.map(|()| true)
+}
+
+fn write(file: &Path, admin: &Path, server: &Value) -> Result<()> {
     let cluster = json!({"server": server, "certificate-authority": admin.with_file_name("tls/ca.crt")});
     let kubeconfig = json!({
         "apiVersion": "v1",
@@ -51,8 +59,7 @@ fn create_at(file: &Path, admin: &Path, on_loopback: bool) -> Result<bool> {
         "current-context": NAME,
     });
     DirBuilder::new().recursive(true).mode(0o700).create(file.with_file_name(""))?;
-    atomic_file::write_private(file, super::yaml(&kubeconfig)?)?;
-    Ok(true)
+    Ok(atomic_file::write_private(file, super::yaml(&kubeconfig)?)?)
 }
 
 /// Replaces a URL in `file` that is on loopback, or differs only by its port, by `server`. Any other URL may be the operator's choice, and stays.

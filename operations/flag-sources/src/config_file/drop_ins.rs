@@ -17,11 +17,11 @@ pub enum Configuration<'a> {
     WithDropIns(&'a Path),
     /// Several files, each of which is merged over the earlier ones as a drop-in file is.
     Layers(&'a [PathBuf]),
-    /// Layers, of which the file `from` is read without `values`. Of a list, only the given items are left out.
-    LayersWithout {
+    /// Layers over the entries `base`, which were taken from the file `source`.
+    Over {
+        source: &'a Path,
+        base: &'a Map<String, Value>,
         files: &'a [PathBuf],
-        from: &'a Path,
-        values: &'a Map<String, Value>,
     },
 }
 
@@ -41,7 +41,7 @@ impl Configuration<'_> {
     pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
         let mut entries = Vec::from_iter(self.entries(command)?);
         // Two keys may name one flag, such as k3s' name and Xebec's. The later file's must come last.
-        if let Self::Layers(files) | Self::LayersWithout { files, .. } = self {
+        if let Self::Layers(files) | Self::Over { files, .. } = self {
             entries.sort_by_key(|(_, (source, _))| {
                 files.iter().rposition(|file| source.ends_with(&*file.to_string_lossy()))
             });
@@ -57,14 +57,12 @@ impl Configuration<'_> {
     /// Merges the configuration files. Returns for each key the names of the files that its value comes from, and the merged value.
     pub fn entries(self, command: &Flags) -> Result<BTreeMap<String, (String, Value)>> {
         let mut entries = BTreeMap::new();
+        if let Self::Over { source, base, .. } = self {
+            entries
+                .extend(base.iter().map(|(name, value)| (name.clone(), (source.display().to_string(), value.clone()))));
+        }
         for file in self.files()? {
-            let mut found = read(&file, command)?;
-            if let Self::LayersWithout { from, values, .. } = self
-                && from == file
-            {
-                found.retain(|name, value| values.get(name).is_none_or(|unwanted| subtract(value, unwanted)));
-            }
-            for (key, value) in found {
+            for (key, value) in read(&file, command)? {
                 let (name, file) = (key.trim_end_matches('+'), file.display());
                 let entry = match entries.remove(name).filter(|_| name != key) {
                     Some((files, earlier)) => {
@@ -82,7 +80,7 @@ impl Configuration<'_> {
     pub fn files(self) -> Result<Vec<PathBuf>> {
         let file = match self {
             Self::Alone(file) => return Ok(vec![file.to_owned()]),
-            Self::Layers(files) | Self::LayersWithout { files, .. } => return Ok(files.to_vec()),
+            Self::Layers(files) | Self::Over { files, .. } => return Ok(files.to_vec()),
             Self::WithDropIns(file) => file,
         };
         let mut folder = file.as_os_str().to_owned();
@@ -104,20 +102,6 @@ impl Configuration<'_> {
     }
 }
 
-/// Removes `unwanted` from `value`, and returns whether anything is left. Values are compared as texts, as on a command line.
-fn subtract(value: &mut Value, unwanted: &Value) -> bool {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let unwanted = Vec::from_iter(items(unwanted.clone()).iter().map(text));
-    let is_left = |item: &Value| !unwanted.contains(&text(item));
-    match value {
-        Value::Array(list) => {
-            list.retain(is_left);
-            !list.is_empty()
-        }
-        one => is_left(one),
-    }
-}
-
 fn items(value: Value) -> Vec<Value> {
     match value {
         Value::Array(items) => items,
@@ -129,19 +113,6 @@ fn items(value: Value) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn values_are_left_out_of_one_layer_only_where_they_are_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = ["installed.yaml", "named.yaml"].map(|name| folder.path().join(name));
-        std::fs::write(&files[0], "{a: 1, edited: 2, list: [x, z], short: [x], shared: s}").unwrap();
-        std::fs::write(&files[1], "{shared: s}").unwrap();
-        let values = serde_json::json!({"a": "1", "edited": "1", "list": ["x"], "short": ["x"], "shared": "s"});
-        let layers =
-            Configuration::LayersWithout { files: &files, from: &files[0], values: values.as_object().unwrap() };
-        let flags = Vec::from_iter(layers.flags(&Flags(Vec::new())).unwrap().into_iter().flat_map(|(_, flags)| flags));
-        assert_eq!(flags, ["--edited=2", "--list=z", "--shared=s"]);
-    }
 
     #[test]
     fn later_layer_replaces_or_extends_only_its_own_keys_and_its_flags_come_last() {

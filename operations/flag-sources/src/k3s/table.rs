@@ -287,16 +287,6 @@ pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
     rows.iter().find(|(words, _)| words.split(' ').any(matches)).map(|(_, effect)| *effect)
 }
 
-/// Returns whether Xebec's flag `name` can come from a list of a component's arguments, such as `kube-apiserver-arg`.
-pub fn is_component_argument(name: &str) -> bool {
-    let gives = |row: &Row| match row.1 {
-        Same => effect(&[*row], name, "").is_some() || row.0.split([' ', '=']).any(|word| word == name),
-        Renamed(flag) | Address(flag, _) => flag == name,
-        _ => false,
-    };
-    name == "kubelet-arg" || FLAGS.iter().any(|(_, effect)| matches!(effect, Component(rows) if rows.iter().any(gives)))
-}
-
 /// Returns the long name of the k3s setting that a short flag or an environment variable stands for.
 pub fn long_name(alias: &str) -> Option<&'static str> {
     let (words, _) = FLAGS.iter().find(|(words, _)| words.split(' ').any(|word| word == alias))?;

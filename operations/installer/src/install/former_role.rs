@@ -83,7 +83,7 @@ impl FormerRole {
         atomic_file::remove(&self.record)?;
         atomic_file::remove(&self.service.environment_file())?;
         atomic_file::remove(&self.service.data_dir_record())?;
-        atomic_file::remove(&self.service.sources_file())?;
+        super::finish(self.service)?;
         Ok(fs::rename(self.service.config_file(), self.service.previous_config_file())?)
     }
 

@@ -8,6 +8,7 @@ use admin::cluster::ClusterAccess;
 use admin::{poll, status};
 use anyhow::{Context, Result, bail, ensure};
 use cluster_settings::NetworkBackend;
+use futures::future::select_ok;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
 use machine::health_socket;
@@ -26,6 +27,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the first probes are waited for if nothing else is wrong. A closed tunnel port takes half a minute to show.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a machine that may not work is given to say whether its Node exists.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
 const STATE_POLL: Duration = Duration::from_secs(1);
 /// The interval at which the causes of a slow start are printed. A usual start finishes sooner, and prints none.
@@ -128,7 +131,7 @@ async fn passed_probes(role: &Role) -> Result<Option<&'static str>> {
         return Ok(None);
     }
     let name = role.name()?;
-    let mut probed = status::nodes(&client(role).await?).await?;
+    let mut probed = status::nodes(&own_node(role).await?.0).await?;
     probed.retain(|node| corev1_helpers::is_node_ready(node) && !status::is_unprobed(node));
     Ok(probed.iter().any(|node| node.metadata.name.as_ref() == Some(&name)).then_some(match probed.len() {
         1 => "The probes between this node's pods have passed. No other node is ready to be probed.",
@@ -136,15 +139,44 @@ async fn passed_probes(role: &Role) -> Result<Option<&'static str>> {
     }))
 }
 
-async fn client(role: &Role) -> Result<Client> {
-    match role.master.as_deref() {
-        Some(url) if role.service == Service::AGENT => membership::agent_client(&role.data_dir, url),
-        _ => ClusterAccess::at(&role.data_dir).client().await,
-    }
+/// Returns this machine's Node if it exists, and the client of the master that has responded. A node asks all the masters that it knows,
+/// because it works while its `--server` is cut off from the others.
+async fn own_node(role: &Role) -> Result<(Client, Option<Node>)> {
+    let clients = match role.master.as_deref() {
+        Some(url) if role.service == Service::AGENT => membership::agent_clients(&role.data_dir, url)?,
+        _ => vec![ClusterAccess::at(&role.data_dir).client().await?],
+    };
+    let name = &role.name()?;
+    let ask = |client: Client| {
+        Box::pin(async move { Api::all(client.clone()).get_opt(name).await.map(|node| (client, node)) })
+    };
+    Ok(select_ok(clients.into_iter().map(ask)).await?.0)
 }
 
-async fn own_node(role: &Role) -> Result<Node> {
-    Ok(Api::all(client(role).await?).get(&role.name()?).await?)
+/// Returns whether the cluster says that it lacks the Node of this machine's settings. An agent registers it only when it starts.
+pub async fn lacks_node(role: &Role) -> bool {
+    role.node.is_some() && matches!(tokio::time::timeout(NODE_TIMEOUT, own_node(role)).await, Ok(Ok((_, None))))
+}
+
+/// Returns the URL at which a master has last served its API.
+pub async fn api_url(role: &Role) -> Option<String> {
+    let config = ClusterAccess::at(&role.data_dir).config().await.ok().filter(|_| role.service == Service::SERVER)?;
+    Some(config.cluster_url.to_string().trim_end_matches('/').to_owned())
+}
+
+/// Returns a warning if this master no longer serves at its `former` URL, and the cluster has other nodes, which may know no other.
+pub async fn moved_api(role: &Role, former: Option<String>) -> Option<String> {
+    let (former, now) = (former?, api_url(role).await?);
+    if former == now || check::master_responds(&former).await {
+        return None;
+    }
+    let nodes = poll::until(Duration::ZERO, async || status::nodes(&own_node(role).await?.0).await).await.ok()?;
+    nodes.iter().any(|node| node.metadata.name != role.name().ok()).then(|| {
+        format!(
+            "the API has moved from {former} to {now}, which cuts off the nodes that know no other master: run `xebec install \
+             agent --server {now}` on each"
+        )
+    })
 }
 
 /// Waits until the service reports the digest of its settings. Silence does not mean other settings: the machine may be overloaded.
@@ -215,7 +247,8 @@ async fn master(role: &Role) -> Result<String> {
 async fn wait_for_node(role: &Role) -> Result<bool> {
     settle(role, async || {
         let goal = check_node(role, false).await?;
-        let is_ready = corev1_helpers::is_node_ready(&own_node(role).await.context("its Node cannot be read")?);
+        let (_, node) = own_node(role).await.context("its Node cannot be read")?;
+        let is_ready = corev1_helpers::is_node_ready(&node.context("its Node does not exist")?);
         ensure!(is_ready || goal < Goal::Ready, "its Node is not Ready: `xebec status` shows why");
         Ok(is_ready)
     })

@@ -4,17 +4,24 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use admin::cluster::ClusterAccess;
+use admin::poll;
 use anyhow::{Context, Result};
 use cluster_settings::ClusterSettings;
 use file_util::atomic_file;
 use flag_sources::{Flags, config_file};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::DeleteParams;
+use machine::health_socket;
 use machine::service::{Service, State};
 
-use super::{cluster_flags, observe, start};
+use super::{cluster_flags, observe, say, start};
 use crate::{Role, membership};
 
-pub const STAYS_INSTALLED: &str = "The service stays installed: correct the cause, and run this command again.";
+pub const STAYS_INSTALLED: &str = "The service stays installed, and its file in /etc/xebec keeps these settings: correct the cause, and run this command again.";
 /// The file in which a node remembers its `--snapshotter`, so that the flag still counts once it is gone.
 const SNAPSHOTTER: &str = "agent/containerd/root/xebec-snapshotter";
 
@@ -97,6 +104,8 @@ pub struct Before {
     was_failing: bool,
     /// The cluster's settings, on a master.
     cluster: Option<ClusterSettings>,
+    /// Whether this is a master whose new settings name a Node that did not exist.
+    lacked_node: bool,
     /// A master's folder under the new settings.
     server_dir: PathBuf,
 }
@@ -107,7 +116,6 @@ impl Before {
         let config = SavedFile::read(service.config_file())?;
         let others = [
             service.previous_config_file(),
-            service.sources_file(),
             service.environment_file(),
             service.data_dir_record(),
             role.data_dir.join(SNAPSHOTTER),
@@ -120,7 +128,8 @@ impl Before {
         let was_failing = matches!(state, State::Starting | State::Exited) || observe::has_failing_node(role).await;
         let cluster = masters::settings::saved(&role.data_dir).filter(|_| service == Service::SERVER);
         let server_dir = role.data_dir.join("server");
-        Ok(Self { config, other_files, invocation, state, tie, was_failing, cluster, server_dir })
+        let lacked_node = cluster.is_some() && observe::lacks_node(role).await;
+        Ok(Self { config, other_files, invocation, state, tie, was_failing, cluster, lacked_node, server_dir })
     }
 
     pub fn restore_files(&self) -> Result<()> {
@@ -168,6 +177,12 @@ impl Before {
             init.restart()?;
             return Ok(JOINED);
         }
+        if let Some((before, now)) = self.cluster.as_ref().zip(masters::settings::saved(&role.data_dir))
+            && (before.cluster_cidrs != now.cluster_cidrs || before.service_cidrs != now.service_cidrs)
+        {
+            let ranges = cluster_settings::joined(now.cluster_cidrs.iter().chain(&now.service_cidrs));
+            say(format_args!("The cluster keeps its new address ranges, because they can only grow: {ranges}."));
+        }
         let restored = self.restore_settings(service).and_then(|()| init.enable());
         match (self.state, restored) {
             (State::Stopped, Ok(())) => {
@@ -175,6 +190,11 @@ impl Before {
             }
             (State::Ready, Ok(())) => {
                 start(service).await.context("the previous configuration is back, but does not start")?;
+                if self.lacked_node {
+                    delete_unused_node(role)
+                        .await
+                        .context("the previous configuration is back, but the new Node stays")?;
+                }
                 observe::show_problems(&service.data_dir()?).await;
             }
             (_, restored) => init.restart().and(restored)?,
@@ -197,6 +217,23 @@ impl Before {
         }
         Ok(())
     }
+}
+
+/// Deletes the Node that a master has registered under the settings of `role`, unless it uses that Node under its former ones too.
+async fn delete_unused_node(role: &Role) -> Result<()> {
+    let (name, data_dir) = (role.name()?, role.service.data_dir()?);
+    let report = health_socket::ask(&data_dir).await.context("the service does not respond")?;
+    if report.node.is_some() && report.name == name {
+        return Ok(());
+    }
+    let nodes = Api::<Node>::all(ClusterAccess::at(&data_dir).client().await?);
+    poll::until(Duration::ZERO, async || {
+        if nodes.get_opt(&name).await?.is_some() {
+            nodes.delete(&name, &DeleteParams::default()).await?;
+        }
+        Ok(())
+    })
+    .await
 }
 
 #[cfg(test)]

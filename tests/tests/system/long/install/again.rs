@@ -31,8 +31,7 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
     first.run(INSTALL)?;
     ensure!(first.invocation()? == started, "a repeated call has restarted the service");
 
-    let printed =
-        first.run("echo 'tls-san: [cluster.example.com]' >more.yaml; xebec install server --config more.yaml")?;
+    let printed = first.run("echo 'tls-san: [cluster.example.com]' | xebec install server --config /dev/stdin")?;
     contains(&printed, "These settings have changed: tls-san.")?;
     contains(&first.fail("xebec install server --data-dir /srv/other")?, "this master's cluster is in /srv/xebec")?;
     first.run("test ! -e /var/lib/xebec; test ! -e /srv/other")?;
@@ -61,42 +60,52 @@ fn another_installation_applies_what_is_asked_or_fails_and_never_replaces_the_cl
 }
 
 #[test]
-fn setting_that_leaves_its_file_is_removed_unless_it_is_the_clusters_or_from_elsewhere() -> Result<()> {
+fn setting_that_the_files_lack_is_removed_only_on_request_and_one_that_cannot_take_effect_is_rejected() -> Result<()> {
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
-    let install =
-        |file: &str, text: &str| machine.run(&format!("echo '{text}' >{file}; {INSTALL} --config {file} 2>&1"));
+    let install = |text: &str| format!("echo '{text}' | {INSTALL} 2>&1 --config /dev/stdin");
     let has = |text: &str| machine.run(&format!("grep -q '{text}' /etc/xebec/server.yaml")).is_ok();
-    let full = "{kube-apiserver-arg: [token-auth-file=/root/tokens, request-timeout=90s], cluster-cidr: 10.52.0.0/16}";
-    let short = "kube-apiserver-arg: [request-timeout=90s]";
+    let full = install(
+        "{kube-apiserver-arg: [token-auth-file=/root/tokens, request-timeout=90s], cluster-cidr: 10.52.0.0/16}",
+    );
+    let short = install("kube-apiserver-arg: [request-timeout=90s]");
     machine.run("echo secret,user,1 >tokens")?;
-    install("base.yaml", full)?;
-    install("more.yaml", "tls-san: [more.example]")?;
-    ensure!(has("token-auth-file"));
-    let printed = install("base.yaml", short)?;
-    contains(&printed, "These settings have changed: token-auth-file.")?;
-    contains(&printed, "server.yaml: cluster-cidr")?;
-    ensure!(!has("token-auth-file") && has("90s") && has("10.52.0.0") && has("more.example"));
-
-    // A change that is undone is tried again by the next call.
-    install("base.yaml", full)?;
-    machine.fail(&format!(
-        "echo '{short}' >base.yaml; {INSTALL} --config base.yaml --skip-checks --cluster-domain other"
-    ))?;
-    ensure!(has("token-auth-file"));
-    contains(&install("base.yaml", short)?, "changed: token-auth-file.")?;
-
-    // Version 0.6 has kept no record.
-    install("base.yaml", full)?;
-    machine.run("rm /etc/xebec/server.sources.json")?;
-    contains(&install("base.yaml", short)?, "server.yaml: token-auth-file")?;
+    machine.run(&format!("{full} --kubernetes-version 1.37 --agent-token first-0123456789abcdef"))?;
+    contains(&machine.fail(&short)?, "token-auth-file")?;
+    contains(&machine.fail(&format!("{} --prune", install("")))?, "has no setting")?;
+    machine.fail(&format!("{short} --prune --skip-checks --cluster-domain other"))?;
     ensure!(has("token-auth-file"));
 
-    let printed = machine.run(&format!("{INSTALL} --agent-token fedcba9876543210fedcba9876543210"))?;
-    contains(&printed, "--token has no effect; `xebec token rotate`")?;
-    contains(&printed, "--agent-token has no effect; `xebec token rotate --agent`")?;
+    let change = |flag: &str| format!("xebec install server {flag}");
+    contains(&machine.fail(&change("--kubernetes-version 1.38"))?, "`xebec cluster kubernetes-version 1.38`")?;
+    contains(&machine.fail(&change("--embedded-registry"))?, "`xebec cluster settings --set embedded-registry=true`")?;
+    contains(&machine.fail(&change("--agent-token second-0123456789abcdef"))?, "`xebec token rotate --agent`")?;
+    machine.run(&change("--network-backend vxlan"))?;
+    machine.run("xebec cluster settings --set network-backend=routes")?;
+    machine.run("xebec token rotate --agent --new-token second-0123456789abcdef")?;
+    eventually("the first run's values pass with warnings", WAIT_TIMEOUT, || {
+        let printed = machine.run(&format!("{full} --agent-token first-0123456789abcdef"))?;
+        contains(&printed, "--token has no effect; `xebec token rotate`")?;
+        contains(&printed, "--agent-token has no effect")?;
+        contains(&printed, "--network-backend has no effect, because the cluster has routes")
+    })?;
+    machine.run(&format!("{}; xebec status", change("--agent-token second-0123456789abcdef")))?;
+    machine.run("sed -i s/second-/third-/ /etc/xebec/server.yaml; systemctl restart xebec-server")?;
+    eventually("the edit is noticed", WAIT_TIMEOUT, || {
+        contains(&machine.fail("xebec status")?, "token rotate --agent")
+    })?;
+    machine.run("xebec token rotate --agent --new-token third-0123456789abcdef")?;
+    eventually("the check passes", WAIT_TIMEOUT, || machine.run("xebec status"))?;
+
+    // Version 0.7 has kept this record.
+    let printed = machine.run(&format!("touch /etc/xebec/server.sources.json; {short} --prune"))?;
+    contains(&printed, "the cluster's agent token stays valid")?;
+    ensure!(printed.lines().any(|line| line.contains("stay until") && line.contains("cluster-cidr")), "{printed}");
+    ensure!(!has("token-auth-file") && has("90s") && has("10.52.0.0"));
+    machine.run("test ! -e /etc/xebec/server.sources.json")?;
+
     let printed = machine.run("SUDO_UID=1000 xebec install server")?;
-    ensure!(printed.contains("sudo kubectl get nodes") && !printed.contains("no effect"), "{printed}");
+    ensure!(printed.contains("sudo kubectl get nodes") && !printed.contains("--token has no effect"), "{printed}");
     let s3 = "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b xebec install server --etcd-s3 --etcd-s3-bucket b";
     contains(&machine.fail(s3)?, "does not get AWS_ACCESS_KEY_ID from this shell")?;
 
@@ -142,7 +151,9 @@ fn only_the_first_installation_reads_the_files_for_k3s_and_status_shows_why_the_
         echo 'cluster-cidr: 10.52.0.0/16' >/etc/rancher/k3s/config.yaml
         echo '{apiVersion: v1, kind: Namespace, metadata: {name: shop}}' >/var/lib/rancher/k3s/server/manifests/shop.yaml",
     )?;
-    machine.run(INSTALL)?;
+    machine
+        .fail(&format!("echo 'token-auth-file: /missing' >>/etc/rancher/k3s/config.yaml; {INSTALL} --skip-checks"))?;
+    machine.run(&format!("sed -i /missing/d /etc/rancher/k3s/config.yaml; {INSTALL}"))?;
     contains(&machine.run("xebec cluster settings")?, "10.52.0.0/16")?;
     machine.run("cd /var/lib/xebec/server; test -f manifests/shop.yaml; test -f static/charts/shop.tgz")?;
     let started = machine.invocation()?;
@@ -161,16 +172,30 @@ fn installation_of_a_machine_that_waits_for_its_master_can_be_repeated_without_t
     let network = Network::new()?;
     let machine = boot(&network, 1)?;
     let absent = network.host(12)?;
-    machine.run(
-        r"mv /usr/local/bin/xebec .; printf '#!/bin/sh\necho xebec 99.0.0' >later; install later /usr/local/bin/xebec",
-    )?;
-    contains(&machine.run(&format!("./{INSTALL} --join https://{}:6443", absent.address))?, "a downgrade from 99.0.0")?;
+    machine.run(&format!("{INSTALL} --join https://{}:6443; grep 127.0.0.1:6443 .kube/config", absent.address))?;
     eventually("a further call restarts nothing", WAIT_TIMEOUT, || {
         let started = machine.invocation()?;
         contains(&machine.run("xebec install server")?, "joins as soon as")?;
         ensure!(machine.invocation()? == started);
         Ok(())
     })
+}
+
+#[test]
+fn older_binary_is_not_installed_over_a_running_service_and_a_package_removes_it() -> Result<()> {
+    let (network, usr) = (Network::new()?, super::changes::programs()?);
+    let machine = FreshMachine::boot_with_runtime(usr.path(), network.host(11)?, "master-1")?;
+    // Python stands in for a later Xebec, because it prints a higher version in the same form.
+    machine.run(&format!(
+        r#"{INSTALL} --no-start; later=/etc/systemd/system/xebec-server.service.d/later.conf
+        printf '[Service]\nType=exec\nExecStart=\nExecStart=python3 -c "import signal; signal.pause()"' >$later
+        systemctl daemon-reload; systemctl start xebec-server; rm $later"#
+    ))?;
+    contains(&machine.fail("xebec install server")?, "the service runs Xebec 3.")?;
+    machine.run("systemctl stop xebec-server; xebec install server")?;
+
+    machine.run("cp /usr/local/bin/xebec /usr/bin; sed s,/usr/local,/usr, /etc/systemd/system/xebec-server.service >/lib/systemd/system/xebec-server.service")?;
+    machine.run("/usr/bin/xebec install server; test ! -e /usr/local/bin/xebec").map(drop)
 }
 
 #[test]

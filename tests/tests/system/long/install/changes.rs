@@ -2,9 +2,11 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
-use tests::{FreshMachine, Network, binary, contains};
+use tests::{FreshMachine, Network, binary, contains, eventually, kubectls};
+
+use super::WAIT_TIMEOUT;
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// A script after which this machine cannot connect to the peer port of any other.
@@ -22,11 +24,12 @@ real=$(command -v systemctl); mv $real $real.real
 printf '#!/bin/sh\n[ "$1" = show ] && rm /run/signal 2>/dev/null && kill $$\nexec $0.real "$@"\n' >$real; chmod +x $real
 "#;
 
-/// Returns a folder that adds Xebec to a machine's `/usr`.
-fn programs() -> Result<TempDir> {
+/// Returns a folder that adds Xebec and kubectl to a machine's `/usr`.
+pub(super) fn programs() -> Result<TempDir> {
     let usr = tempfile::tempdir()?;
     fs::create_dir_all(usr.path().join("local/bin"))?;
     fs::copy(binary()?, usr.path().join("local/bin/xebec"))?;
+    fs::copy(kubectls().pop().context("no kubectl")?, usr.path().join("local/bin/kubectl"))?;
     Ok(usr)
 }
 
@@ -64,6 +67,8 @@ fn node_whose_new_setting_or_role_does_not_work_is_changed_back() -> Result<()> 
     contains(&printed, "The previous configuration was restored")?;
     ensure!(node.run(files)? == before);
     contains(&node.run(&join)?, "--token has no effect")?;
+    master.kubectl("delete node node-1")?;
+    contains(&node.run(&join)?, "This node has joined")?;
 
     // The former containerd keeps running, and the signal also ends the undo's first question to systemd.
     node.run(KILLED_SYSTEMCTL)?;
@@ -132,4 +137,39 @@ fn node_takes_another_cluster_or_name_at_once_or_stays_as_it_is() -> Result<()> 
     contains(&node.fail(&format!("hostname node-2; xebec install agent --token {TOKEN}"))?, "add --node-name node-1")?;
     contains(&node.run(&format!("xebec install agent --node-name node-2 --token {TOKEN}"))?, "This node has joined")?;
     contains(&new.run("xebec status || true")?, "node-2")
+}
+
+#[test]
+fn node_is_changed_while_its_master_has_no_quorum_and_an_undone_master_leaves_no_node() -> Result<()> {
+    let (network, usr) = (Network::new()?, programs()?);
+    let boot = |last, name| FreshMachine::boot_with_runtime(usr.path(), network.host(last)?, name);
+    let [first, second, third, node] =
+        [boot(11, "master-1")?, boot(12, "master-2")?, boot(13, "master-3")?, boot(21, "node-1")?];
+    let install = format!("xebec install server --disable-agent --token {TOKEN}");
+    first.run(&format!("{install} --cluster-cidr 10.52.0.0/16"))?;
+    node.run(&format!("xebec install agent --server {} --token {TOKEN}", url(&first)))?;
+    contains(&first.run("xebec install server --https-port 7443")?, "warning: the API has moved")?;
+    first.run("xebec install server --https-port 6443")?;
+
+    let change = "xebec install server --disable-agent=false --cluster-cidr 10.52.0.0/15";
+    let registered = "kubectl get node master-1 || ! kill -0 $!";
+    let undone = interrupted(change, "The API is ready")
+        .replace("kill -HUP", &format!("until {registered}; do sleep 0.1; done; kill -HUP"));
+    let printed = first.fail(&undone)?;
+    contains(&printed, "The previous configuration was restored")?;
+    contains(&printed, "The cluster keeps its new address ranges")?;
+    ensure!(!first.kubectl("get nodes")?.contains("master-1"));
+
+    for other in [&second, &third] {
+        other.run(&format!("{install} --join {}", url(&first)))?;
+    }
+    eventually("the node knows all masters", WAIT_TIMEOUT, || {
+        first.run("xebec status --check api")?;
+        node.run("test $(wc -l </var/lib/xebec/agent/pki/servers) -ge 3")
+    })?;
+    first.run(CLOSE_PEER_PORT)?;
+    first.run(
+        "nft 'add chain inet own in { type filter hook input priority 0; }; add rule inet own in tcp dport 2380 drop'",
+    )?;
+    contains(&node.run("xebec install agent --max-pods 50")?, "This node has joined")
 }

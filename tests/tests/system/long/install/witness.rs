@@ -66,3 +66,17 @@ fn witness_removes_its_token_and_is_not_installed_again_after_a_reset() -> Resul
     eventually("the witness notices", WAIT_TIMEOUT, || witness.fail("xebec status"))?;
     contains(&witness.fail(&join)?, "replace this witness")
 }
+
+#[test]
+fn masters_are_purged_after_their_witness() -> Result<()> {
+    let network = Network::new()?;
+    let [first, second] = [boot(&network, 11, "master-1")?, boot(&network, 12, "master-2")?];
+    let witness = boot(&network, 13, "router")?;
+    let token = "--token 0123456789abcdef0123456789abcdef";
+    let join = format!("--join https://{}:6443 {token}", first.host.address);
+    first.run(&format!("xebec install server --disable-agent {token}"))?;
+    second.run(&format!("xebec install server --disable-agent {join}"))?;
+    witness.run(&format!("xebec install witness {join}; xebec uninstall --purge"))?;
+    contains(&second.run("xebec uninstall --purge 2>&1")?, "The witness router was removed")?;
+    contains(&first.run("xebec status --check api; xebec uninstall --purge 2>&1")?, "its last master")
+}
