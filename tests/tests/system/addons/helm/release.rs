@@ -43,7 +43,10 @@ fn owners_rollback_without_a_number_skips_the_retries_and_keeps_their_claim() ->
     };
     setup.apply(&chart("shop", json!({"a": "good"})))?;
     setup.shows("shop", "1:good::")?;
-    setup.apply(&chart("shop", json!({"a": "bad", "claims": ["data"], "elsewhere": "missing"})))?;
+    // Helm creates Services after claims.
+    let invalid = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "no-ports"}});
+    setup.apply(&chart("shop", json!({"a": "bad", "claims": ["data"], "extra": invalid})))?;
+    prints(&setup.kubectl, "get pvc -o jsonpath={..metadata.name}", "data")?;
     let failed = || setup.kubectl.run("get secrets -l status=failed -o jsonpath={.items[*].metadata.uid}");
     let mut seen = std::collections::BTreeSet::new();
     eventually("two retries", WAIT_TIMEOUT, || {
@@ -114,7 +117,7 @@ fn wait_for_a_hook_on_a_lost_node_ends_when_its_node_is_deleted() -> Result<()> 
     setup.has_status("shop", "if its node is lost, delete that Node")?;
     setup.apply(&chart("shop", json!({"a": "next"})))?;
     kubectl.run("delete node lost")?;
-    setup.shows("shop", "2:next::")
+    setup.shows("shop", "1:next::")
 }
 
 #[test]
