@@ -95,13 +95,13 @@ fn errors_about_csi_attach_required_and_attach_error_length_are_corrected_in_lat
 }
 
 #[test]
-fn attribute_names_with_two_slashes_are_rejected_since_1_38() {
+fn attribute_names_with_two_slashes_are_rejected_since_1_37() {
     let errors = |device: &Value, features| {
         let spec = json!({"driver": "a.io", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}, "devices": [device]});
         created(&*strategy_for("resource.k8s.io", "ResourceSlice", features), json!({"spec": spec}))
     };
     let device = json!({"name": "d", "attributes": {"a.io/b/c": {"int": 1}}});
-    check(|features| errors(&device, features), ["", "", "must not contain more than one slash"]);
+    check(|features| errors(&device, features), ["", "must not contain more than one slash"]);
 }
 
 #[test]
