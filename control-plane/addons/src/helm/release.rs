@@ -261,7 +261,7 @@ mod tests {
     use crate::model_test::cluster::Cluster;
 
     #[tokio::test(start_paused = true)]
-    async fn time_limit_of_helm_starts_anew_with_each_write_of_the_revision() {
+    async fn time_limit_of_helm_starts_again_with_each_write_of_the_revision() {
         const LIMIT: Duration = Duration::from_secs(300);
         let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::restore(directory.path(), api_server::Txn::default()).await;
