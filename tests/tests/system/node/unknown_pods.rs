@@ -12,17 +12,19 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn create_pod(kubectl: &Kubectl, name: &str, mut spec: Value) -> Result<String> {
     spec["containers"] = json!([{"name": "c", "image": "xebec-example:1", "command": ["sleep", "9999"]}]);
+    if spec["volumes"].is_array() {
+        spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    }
     (spec["nodeName"], spec["terminationGracePeriodSeconds"]) = (json!("node-1"), json!(1));
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
     eventually("the pod is accepted", TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))
 }
 
-/// Starts a process in the cgroup of the pod with this `uid`, as k3s leaves it, in the layout of the other driver.
-fn run_unknown(uid: &str) -> Result<Child> {
+/// Starts a process in a pod's cgroup, behind the runtime's back.
+fn run_unknown(cgroup: &str) -> Result<Child> {
     let root = Path::new("/sys/fs/cgroup");
     let root = if root.join("cgroup.controllers").exists() { root.to_owned() } else { root.join("memory") };
-    let slice = format!("kubepods-besteffort-pod{}.slice", uid.replace('-', "_"));
-    let cgroup = root.join("kubepods.slice/kubepods-besteffort.slice").join(slice).join("c.scope");
+    let cgroup = root.join(cgroup);
     std::fs::create_dir_all(&cgroup)?;
     let process = Command::new("sleep").arg("9998").spawn()?;
     std::fs::write(cgroup.join("cgroup.procs"), process.id().to_string())?;
@@ -39,7 +41,9 @@ fn agent_starts_no_pod_and_confirms_no_deletion_beside_a_pod_that_its_runtime_do
     eventually("the pod runs", TIMEOUT, || contains(&phase("old")?, "Running"))?;
     cluster.stop()?;
 
-    let mut database = run_unknown("of-k3s")?;
+    // As k3s leaves it, in the layout of the other driver.
+    let mut database =
+        run_unknown("kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-podof_k3s.slice/c.scope")?;
     cluster.spawn()?;
     create("new")?;
     kubectl.run("delete pod old --wait=false")?;
@@ -70,7 +74,7 @@ fn node_stays_ready_but_starts_and_releases_no_pod_if_its_restarted_runtime_has_
     // It waits for its volume, so the runtime has nothing of it.
     create_pod(&kubectl, "forgotten", json!({"volumes": [{"name": "v", "configMap": {"name": "absent"}}]}))?;
     eventually("a pod runs", TIMEOUT, || contains(&get("pod/known", ".status.phase")?, "Running"))?;
-    let mut database = run_unknown(&get("pod/forgotten", ".metadata.uid")?)?;
+    let mut database = run_unknown(&format!("kubepods/besteffort/pod{}/c", get("pod/forgotten", ".metadata.uid")?))?;
     let config = cluster.data_dir().join("agent/containerd/config.toml");
     let containerd = run(Command::new("pgrep").arg("-f").arg(config), "")?.ok()?;
     run(Command::new("kill").arg(containerd.trim()), "")?.ok()?;
