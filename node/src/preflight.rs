@@ -86,8 +86,8 @@ pub fn check_resources(kubelet: &KubeletConfig, is_master: bool, agent_dir: &Pat
     Some(PreflightFailure::fatal(error.to_string(), "correct that setting"))
 }
 
-/// Checks the kernel's version, cgroup controllers and modules. Needs root.
-pub fn check_kernel() -> Vec<PreflightFailure> {
+/// Checks the kernel's version, cgroup controllers and modules, with `self_fence` also its watchdog. Needs root.
+pub fn check_kernel(self_fence: bool) -> Vec<PreflightFailure> {
     let mut found = Vec::new();
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     if release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).lt(OLDEST_KERNEL) {
@@ -108,6 +108,9 @@ pub fn check_kernel() -> Vec<PreflightFailure> {
     }
     if !has_overlayfs() {
         found.push(PreflightFailure::warning("without overlayfs each container copies its image", "modprobe overlay"));
+    }
+    if self_fence && let Err(unusable) = node_pods::fence::check_softdog() {
+        found.push(PreflightFailure::warning(format!("this node would not fence itself: {unusable}"), unusable.fix()));
     }
     match missing_modules() {
         Ok(modules) => found.extend(modules.into_iter().map(|module| {

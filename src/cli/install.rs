@@ -39,6 +39,7 @@ impl Role {
                 kubelet: node.kubelet.clone(),
                 proxy_mode: node.proxy_mode.into(),
                 network_interface: node.network_interface.clone(),
+                self_fence: node.self_fence,
             }),
             master: master.cloned(),
             token: token

@@ -211,7 +211,7 @@ fn programs(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
 }
 
 fn kernel(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
-    role.node.as_ref().map_or_else(Vec::new, |_| node::check_kernel())
+    role.node.as_ref().map_or_else(Vec::new, |node| node::check_kernel(node.self_fence))
 }
 
 /// Checks that the node's name is valid, since a Node whose name the API rejects would never register.

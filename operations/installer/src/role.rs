@@ -26,6 +26,7 @@ pub struct Node {
     pub kubelet: kubelet_config::Settings,
     pub proxy_mode: node::ProxyMode,
     pub network_interface: Option<String>,
+    pub self_fence: bool,
 }
 
 impl Role {

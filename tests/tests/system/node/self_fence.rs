@@ -310,3 +310,16 @@ fn outage_of_the_masters_spares_a_pod_with_a_local_volume_and_marks_the_others_a
     ensure!(kubectl.run("get pod db-0 -o jsonpath={.status.containerStatuses[0].restartCount}")? == "0");
     Ok(())
 }
+
+#[test]
+fn check_warns_of_a_missing_watchdog_only_if_the_node_is_to_fence_itself() -> Result<()> {
+    let data_dir = tempfile::tempdir()?;
+    for flags in [&["--self-fence"][..], &[]] {
+        // Without its stand-in the sandbox has no watchdog, and the check never loads one.
+        let mut check = Command::new(binary()?);
+        check.args(["check", "server", "--data-dir"]).arg(data_dir.path()).args(flags).env_remove(STAND_IN);
+        let printed = run(&mut check, "")?.stdout;
+        ensure!(printed.contains("this node would not fence itself") != flags.is_empty(), "{printed}");
+    }
+    Ok(())
+}
