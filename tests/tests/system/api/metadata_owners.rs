@@ -212,6 +212,8 @@ const MARKS: &[(&str, End)] = &[
     ("scheduler.alpha.kubernetes.io/taints", User),
     ("scheduler.alpha.kubernetes.io/tolerations", User),
     ("scheduler.alpha.kubernetes.io/tolerationsWhitelist", User),
+    ("scheduling.k8s.io/group-template-name", User),
+    ("scheduling.k8s.io/parent-compositepodgroup", User),
     ("seccomp.security.alpha.kubernetes.io/pod", User),
     ("security.alpha.kubernetes.io/sysctls", User),
     ("security.alpha.kubernetes.io/unsafe-sysctls", User),

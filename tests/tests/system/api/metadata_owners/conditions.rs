@@ -101,6 +101,12 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         &["Established", "KubernetesAPIApprovalPolicyConformant", "NamesAccepted", "NonStructuralSchema"],
         "once set, recomputed with every change of the definition or of another one",
     ),
+    (
+        "control-plane/scheduler/src/resize.rs",
+        &[],
+        "the agent removes it when the resize changes, or after three minutes",
+    ),
+    ("control-plane/controllers/src/stateful_set/plan.rs", &["Progressing"], "at every step of a recreation"),
     ("control-plane/scheduler/src/failure.rs", &["PodScheduled"], "binding makes it true"),
     ("control-plane/src/api_services.rs", &["Available"], "local groups are always available"),
     ("node/network/src/routes/publish.rs", &["PodNetworkDegraded"], "the agent, when the other nodes answer again"),
