@@ -10,6 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::error::ErrorKind::{InvalidValue, NoEquals, TooManyValues, UnknownArgument};
 use clap::{Arg, CommandFactory, value_parser};
 use cluster_settings::{ClusterSettings, Values};
 use flag_sources::Flags;
@@ -148,7 +149,8 @@ impl<'a> Request<'a> {
             ensure!(
                 args.prune || *is_unfinished,
                 "nothing was installed, because the new configuration lacks these installed settings: {names}\nfix: to keep them, give \
-                 all your files, each with --config, or add `--config {}`; to remove them, add --prune",
+                 all your files, each with --config, or add `--config {}` and end the keys of your lists with `+`; to remove them, add \
+                 --prune",
                 file.display()
             );
             eprintln!("note: these settings are removed: {names}");
@@ -181,7 +183,7 @@ impl<'a> Request<'a> {
         }
         let mut before = self.before()?;
         let merged = self.read(self.environment, self.over(&before, &self.files), self.rest)?;
-        before.retain(|name, value| value.is_array() || merged.contains_key(name));
+        before.retain(|name, value| !value.is_boolean() || merged.contains_key(name));
         Ok(Some(lacking(&before, now).join(", ")).filter(|names| !names.is_empty()))
     }
 
@@ -242,17 +244,30 @@ impl<'a> Request<'a> {
         let verb = self.head[1].to_string_lossy();
         let command =
             Cli::command().mut_subcommand(&verb, |verb| verb.mut_subcommand(name, |role| role.mut_args(as_text)));
+        // After such an error, the parser would skip all further settings.
+        if let Err(error) = command.clone().try_get_matches_from(self.head.iter().chain(&line.arguments))
+            && matches!(error.kind(), InvalidValue | NoEquals | TooManyValues | UnknownArgument)
+        {
+            bail!("nothing was installed, because {} must be corrected first:\n{error}", self.installed.file.display());
+        }
         let all = command.ignore_errors(true).try_get_matches_from(self.head.iter().chain(&line.arguments))?;
         let given = all.subcommand().and_then(|(_, of)| of.subcommand_matches(name));
         settings(&subcommand(name), given.context("expected a role")?)
     }
 }
 
-/// Names the settings of `all` that `some` lacks. Each item of a list counts, but not the value of a `NAME=VALUE`.
+/// Names the settings of `all` that `some` lacks. Each item of a list counts, but not the value of a `NAME=VALUE`. A taint's effect
+/// counts.
 fn lacking(all: &Settings, some: &Settings) -> Vec<String> {
     let of_setting = |(name, value): (&String, &Value)| match (value, some.get(name)) {
         (Value::Array(items), Some(Value::Array(others))) => {
-            let lost = items.iter().map(item_name).filter(|item| others.iter().all(|other| item_name(other) != *item));
+            let key = |item: &Value| match item.as_str().and_then(|text| text.rsplit_once(':')) {
+                Some((_, effect)) if name == "node-taint" => {
+                    format!("{}:{effect}", item_name(item).split(':').next().unwrap_or_default())
+                }
+                _ => item_name(item).to_owned(),
+            };
+            let lost = items.iter().map(key).filter(|item| others.iter().all(|other| key(other) != *item));
             lost.map(|item| format!("{name} {item}")).collect()
         }
         (_, None) => vec![name.clone()],

@@ -216,7 +216,7 @@ async fn serve(
         }
     };
     notify_ready();
-    Service::SERVER.finish_installation(args.config.as_deref(), &[&resolved.health, &resolved.node_health]);
+    Service::SERVER.finish_installation(args.config.as_deref(), &[&resolved.node_health]);
     let api = SocketAddr::new(resolved.advertise_address, args.https_port);
     tracing::info!(api = %format_args!("https://{api}"), kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
 

@@ -273,7 +273,9 @@ fn install_binary(service: Service) -> Result<&'static str> {
         let is_own_file = local.canonicalize().is_ok_and(|real| real != own) && !local.is_symlink();
         if is_own_file && !service::is_read_only(local) && version_of(LOCAL).is_some_and(|its| its <= version::own()) {
             atomic_file::remove(local)?;
-            println!("{LOCAL} was removed, because it hid the package's binary. In an open shell, run `hash -r`.");
+            // A unit's drop-in or a cron job may still name that path.
+            std::os::unix::fs::symlink(PACKAGED, local)?;
+            println!("{LOCAL} hid the package's binary, and is now a link to it.");
         }
         return Ok(PACKAGED);
     }

@@ -109,6 +109,17 @@ fn settings_that_tie_a_machine_to_its_data_and_cluster_stay_unless_they_are_give
 }
 
 #[test]
+fn typing_error_or_empty_value_removes_no_setting() {
+    let mistyped = Machine { file: "{disable-helm-controller: ture, node-name: a}", ..Machine::default() };
+    assert!(mistyped.install(&["max-pods: 8"], "").ends_with("must be corrected first:"));
+    let machine = Machine { file: "{data-dir: /srv, node-name: a, audit-log-path: /log}", ..Machine::default() };
+    assert_eq!(machine.install(&["{data-dir: , node-name: '', audit-log-path: /log}"], ""), "unchanged");
+    assert_eq!(machine.install(&["{max-pods: 8, audit-log-path: }"], ""), "audit-log-path");
+    let tainted = Machine { file: "node-taint: ['a=1:NoSchedule', 'a=1:NoExecute']", ..Machine::default() };
+    assert_eq!(tainted.install(&["node-taint: ['a=2:NoSchedule']"], ""), "node-taint a:NoExecute");
+}
+
+#[test]
 fn token_file_may_be_a_pipe() {
     let flags = format!("--agent-token-file {}", pipe("secret\n"));
     assert_eq!(Machine::default().install(&[], &flags), "agent-token=secret");

@@ -43,7 +43,8 @@ impl Configuration<'_> {
         // Two keys may name one flag, such as k3s' name and Xebec's. The later file's must come last.
         if let Self::Layers(files) | Self::Over { files, .. } = self {
             entries.sort_by_key(|(_, (source, _))| {
-                files.iter().rposition(|file| source.ends_with(&*file.to_string_lossy()))
+                let is_last = |file: &str| source == file || source.ends_with(&format!(" or {file}"));
+                files.iter().rposition(|file| is_last(&file.to_string_lossy()))
             });
         }
         let flags = entries.into_iter().map(|(name, (source, value))| {
@@ -64,6 +65,12 @@ impl Configuration<'_> {
         for file in self.files()? {
             for (key, value) in read(&file, command)? {
                 let (name, file) = (key.trim_end_matches('+'), file.display());
+                // A template's unset variable must not remove a setting that stays unless it is given.
+                if matches!(self, Self::Over { base, .. } if base.contains_key(name))
+                    && (value.is_null() || value == "")
+                {
+                    continue;
+                }
                 let entry = match entries.remove(name).filter(|_| name != key) {
                     Some((files, earlier)) => {
                         (format!("{files} or {file}"), [earlier, value].into_iter().flat_map(items).collect())
@@ -117,7 +124,10 @@ mod tests {
     #[test]
     fn later_layer_replaces_or_extends_only_its_own_keys_and_its_flags_come_last() {
         let folder = tempfile::tempdir().unwrap();
-        let files = ["installed.yaml", "named.yaml"].map(|name| folder.path().join(name));
+        // The first path ends with the second, as `/etc/xebec/server.yaml` does with `server.yaml`.
+        let named = folder.path().join("server.yaml");
+        let files = [folder.path().join(named.strip_prefix("/").unwrap()), named];
+        std::fs::create_dir_all(files[0].parent().unwrap()).unwrap();
         std::fs::write(&files[0], "{data-dir: /srv, disable-agent: true, tls-san: [a], network-backend: vxlan}")
             .unwrap();
         std::fs::write(&files[1], "{disable-agent: false, tls-san+: [b], flannel-backend: none}").unwrap();

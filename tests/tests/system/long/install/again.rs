@@ -182,7 +182,7 @@ fn installation_of_a_machine_that_waits_for_its_master_can_be_repeated_without_t
 }
 
 #[test]
-fn older_binary_is_not_installed_over_a_running_service_and_a_package_removes_it() -> Result<()> {
+fn older_binary_is_not_installed_over_a_running_service_and_a_package_replaces_it() -> Result<()> {
     let (network, usr) = (Network::new()?, super::changes::programs()?);
     let machine = FreshMachine::boot_with_runtime(usr.path(), network.host(11)?, "master-1")?;
     // Python stands in for a later Xebec, because it prints a higher version in the same form.
@@ -195,7 +195,7 @@ fn older_binary_is_not_installed_over_a_running_service_and_a_package_removes_it
     machine.run("systemctl stop xebec-server; xebec install server")?;
 
     machine.run("cp /usr/local/bin/xebec /usr/bin; sed s,/usr/local,/usr, /etc/systemd/system/xebec-server.service >/lib/systemd/system/xebec-server.service")?;
-    machine.run("/usr/bin/xebec install server; test ! -e /usr/local/bin/xebec").map(drop)
+    machine.run("/usr/bin/xebec install server; test $(readlink /usr/local/bin/xebec) = /usr/bin/xebec").map(drop)
 }
 
 #[test]
