@@ -159,8 +159,8 @@ mod tests {
         assert!(response.is_err() && gate.reconnected().now_or_never().is_some());
         // A look that began before the new connection says nothing about it.
         gate.trust(first);
-        let refusal = cri.run_sandbox(Default::default(), String::new()).await.unwrap_err();
-        assert!(refusal.message().contains("does not know"), "{refusal}");
+        let rejection = cri.run_sandbox(Default::default(), String::new()).await.unwrap_err();
+        assert!(rejection.message().contains("does not know"), "{rejection}");
         assert!(gate.pass().await.is_ok());
 
         gate.trust(gate.connection());
