@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::kind::{Kind, KindTable, Subresource, Verb, Verbs, group_version};
 
-pub use aggregated::{AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroupDiscoveryList, aggregated_api, aggregated_apis};
+pub use aggregated::{ApiGroupDiscoveryList, aggregated_api, aggregated_apis};
 
 /// The document at `/api`. `server_address` is the `HOST:PORT` by which clients reach this server.
 pub fn api_versions(server_address: &str) -> ApiVersions {

@@ -45,8 +45,8 @@ pub use component_helpers::{
 };
 pub use default_class::{DEFAULT_STORAGE_CLASS_MARKS, choose_default_class, default_class, is_default_storage_class};
 pub use discovery::{
-    AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList, ApiResourceList, ApiVersions,
-    aggregated_api, aggregated_apis, api_group, api_group_list, api_resource_list, api_versions, storage_version_hash,
+    ApiGroup, ApiGroupDiscoveryList, ApiGroupList, ApiResourceList, ApiVersions, aggregated_api, aggregated_apis,
+    api_group, api_group_list, api_resource_list, api_versions, storage_version_hash,
 };
 pub use internal::{InternalTypes, as_internal, internal_diff, is_internal_type};
 pub use intstr::{IntOrString, IntOrStringError};

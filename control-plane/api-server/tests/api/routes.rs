@@ -134,3 +134,13 @@ async fn created_object_of_a_built_in_kind_begins_with_its_kind() {
     let created = server.post("/api/v1/namespaces/default/configmaps", &map).await.expect("created");
     assert!(created.to_string().starts_with(r#"{"kind":"ConfigMap","apiVersion":"v1","#), "{created}");
 }
+
+#[tokio::test]
+async fn discovery_refuses_a_client_that_accepts_only_a_form_that_is_not_served() {
+    let server = start().await;
+    let beta = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
+    for (accept, code) in [(beta.to_owned(), 406), (format!("{beta},application/json"), 200)] {
+        let (head, _) = server.http(&format!("GET /apis HTTP/1.1\r\nhost: a\r\naccept: {accept}\r\n\r\n")).await;
+        assert!(head.starts_with(&format!("HTTP/1.1 {code} ")), "{head}");
+    }
+}

@@ -6,23 +6,21 @@ use serde::Serialize;
 use super::{strings, subresources_of, verb_names, verbs_of};
 use crate::kind::{Kind, KindTable};
 
-/// The `apiVersion` of the aggregated discovery document that current clients request.
-pub const AGGREGATED_V2: &str = "apidiscovery.k8s.io/v2";
-/// The `apiVersion` of the aggregated discovery document for older clients.
-pub const AGGREGATED_V2BETA1: &str = "apidiscovery.k8s.io/v2beta1";
+/// The `apiVersion` of the aggregated discovery document.
+const API_VERSION: &str = "apidiscovery.k8s.io/v2";
 
-/// Builds the aggregated discovery document at `/api`. `api_version` is `AGGREGATED_V2` or `AGGREGATED_V2BETA1`.
-pub fn aggregated_api(table: &KindTable, api_version: &'static str) -> ApiGroupDiscoveryList {
-    list(table, api_version, &[""])
+/// Builds the aggregated discovery document at `/api`.
+pub fn aggregated_api(table: &KindTable) -> ApiGroupDiscoveryList {
+    list(table, &[""])
 }
 
-/// Builds the aggregated discovery document at `/apis`. `api_version` is `AGGREGATED_V2` or `AGGREGATED_V2BETA1`.
-pub fn aggregated_apis(table: &KindTable, api_version: &'static str) -> ApiGroupDiscoveryList {
+/// Builds the aggregated discovery document at `/apis`.
+pub fn aggregated_apis(table: &KindTable) -> ApiGroupDiscoveryList {
     let groups: Vec<&str> = table.groups().into_iter().filter(|g| !g.is_empty()).collect();
-    list(table, api_version, &groups)
+    list(table, &groups)
 }
 
-fn list(table: &KindTable, api_version: &'static str, groups: &[&str]) -> ApiGroupDiscoveryList {
+fn list(table: &KindTable, groups: &[&str]) -> ApiGroupDiscoveryList {
     let items = groups.iter().map(|group| GroupDiscovery {
         metadata: GroupMeta { name: (*group).to_owned() },
         versions: table
@@ -35,7 +33,12 @@ fn list(table: &KindTable, api_version: &'static str, groups: &[&str]) -> ApiGro
             })
             .collect(),
     });
-    ApiGroupDiscoveryList { kind: "APIGroupDiscoveryList", api_version, metadata: Empty {}, items: items.collect() }
+    ApiGroupDiscoveryList {
+        kind: "APIGroupDiscoveryList",
+        api_version: API_VERSION,
+        metadata: Empty {},
+        items: items.collect(),
+    }
 }
 
 fn resource(kind: &Kind) -> ResourceDiscovery {

@@ -76,7 +76,7 @@ fn aggregated_discovery_matches_the_stable_groups_of_upstream() {
         group["versions"].as_array_mut().expect("list").retain(|v| is_stable(v["version"].as_str().expect("text")));
     }
     groups.retain(|g| !g["versions"].as_array().expect("list").is_empty());
-    let actual = serde_json::to_value(aggregated_apis(&builtin(), AGGREGATED_V2)).expect("plain data");
+    let actual = serde_json::to_value(aggregated_apis(&builtin())).expect("plain data");
     let pairs = actual["items"].as_array().expect("list").iter().zip(expected["items"].as_array().expect("list"));
     for (a, e) in pairs {
         assert_eq!(a, e);

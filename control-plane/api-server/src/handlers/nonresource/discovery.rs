@@ -4,7 +4,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
 
 use api_machinery::{
-    AGGREGATED_V2, Status, aggregated_api, aggregated_apis, api_group, api_group_list, api_resource_list, api_versions,
+    Status, aggregated_api, aggregated_apis, api_group, api_group_list, api_resource_list, api_versions,
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,13 +14,14 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::endpoints::body::ResponseBody;
-use crate::endpoints::negotiation::Shape;
+use crate::endpoints::negotiation::{Accepted, Offered, Shape};
 use crate::endpoints::{Context, JSON, Response, render};
 use crate::handlers::Core;
 
 pub(super) fn api(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
     let served = core.registry.snapshot();
-    match (rest, cx.accepted.shape) {
+    let shape = Accepted::of(&cx.headers, Offered::ALL)?.shape;
+    match (rest, shape) {
         ("", Shape::Discovery) => aggregated(core, cx, "/api"),
         ("", _) => document(cx, Some(api_versions(&core.settings.advertise_address.to_string()))),
         (version, _) => document(cx, api_resource_list(&served.table, "", version)),
@@ -29,8 +30,9 @@ pub(super) fn api(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
 
 pub(super) fn apis(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
     let served = core.registry.snapshot();
+    let shape = Accepted::of(&cx.headers, Offered::ALL)?.shape;
     let table = &served.table;
-    match (rest, rest.split_once('/'), cx.accepted.shape) {
+    match (rest, rest.split_once('/'), shape) {
         ("", _, Shape::Discovery) => aggregated(core, cx, "/apis"),
         ("", ..) => {
             let mut groups = value(api_group_list(table))?;
@@ -59,8 +61,8 @@ fn aggregated(core: &Core, cx: &Context, path: &str) -> Result<Response, Status>
     let (state, served) = (core.aggregator.state(), core.registry.snapshot());
     let document = served.document_at(state, path, |served| {
         let mut document = value(match path {
-            "/api" => aggregated_api(&served.table, AGGREGATED_V2),
-            _ => aggregated_apis(&served.table, AGGREGATED_V2),
+            "/api" => aggregated_api(&served.table),
+            _ => aggregated_apis(&served.table),
         })?;
         if path == "/apis" {
             core.aggregator.add_groups(&mut document);
