@@ -146,9 +146,7 @@ fn a_crd_with_invalid_rules_is_rejected() {
     let text = || json!({"type": "string"});
     let unknown = errors(json!({"rule": "nothing"}), text());
     assert!(unknown.starts_with(&format!("{location}.rule: Invalid value: {{\"Rule\":\"nothing\"")), "{unknown}");
-    assert!(
-        unknown.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'nothing'")
-    );
+    assert!(unknown.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'nothing'"));
     assert_eq!(
         errors(json!({"rule": "self == 'x'", "optionalOldSelf": true}), text()),
         format!("{location}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule")

@@ -84,7 +84,7 @@ fn files_replace_the_installed_settings_and_remove_none_unasked() {
         (&["max-pods: 8"], "--prune --tls-san c", "max-pods=8 tls-san=[c]"),
         (&[same, "{max-pods: 8, tls-san+: [c]}"], "", "max-pods=8 tls-san=[a,b,c] token-auth-file=/t"),
         (&["INSTALLED", "tls-san+: [c]"], "", "max-pods=9 tls-san=[a,b,c] token-auth-file=/t"),
-        (&["{max-pods: 9, tls-san: [a, b], token-auth-file: false}"], "", "max-pods=9 tls-san=[a,b]"),
+        (&["{max-pods: 9, tls-san: [a, b], token-auth-file: false}"], "", "token-auth-file"),
     ];
     for (texts, flags, expected) in cases {
         assert_eq!(machine.install(texts, flags), expected, "{texts:?} {flags}");
@@ -92,6 +92,9 @@ fn files_replace_the_installed_settings_and_remove_none_unasked() {
     assert!(machine.install(&[same, "# Nothing\n"], "--prune").ends_with("has no setting"));
     let labelled = Machine { file: "node-label: [a=1]", ..Machine::default() };
     assert_eq!(labelled.install(&["node-label: [a=2]"], ""), "node-label=[a=2]");
+    let switched = Machine { file: "{max-pods: 9, disable-helm-controller: true}", ..Machine::default() };
+    assert_eq!(switched.install(&["max-pods: 9"], ""), "disable-helm-controller");
+    assert_eq!(switched.install(&["{max-pods: 9, disable-helm-controller: false}"], ""), "max-pods=9");
 }
 
 #[test]
