@@ -32,7 +32,9 @@ pub enum ManifestError {
     DuplicateKey(String),
     #[error("the object at line {line} needs a string in {field}")]
     Missing { line: usize, field: &'static str },
-    #[error("it contains no objects; to remove an add-on, delete its file")]
+    #[error(
+        "it contains no objects; to remove an add-on, delete its file, and run the commands that `xebec status` then lists"
+    )]
     Empty,
     #[error("it is too large; split it into several files")]
     TooLarge,

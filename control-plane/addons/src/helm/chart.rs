@@ -92,7 +92,6 @@ impl<'a> Charts<'a> {
 
     /// Reconciles one HelmChart, and returns the delay after which to retry, if a retry is needed.
     pub async fn sync(&self, key: &Key) -> Option<Duration> {
-        let turn = self.starting.acquire().await.ok()?;
         let paths = super::crds::PLURALS.map(|plural| path(plural, &key.0, &key.1));
         let Ok((mut chart, config)) = tokio::try_join!(self.api.get_json(&paths[0]), self.api.get_json(&paths[1]))
         else {
@@ -111,7 +110,8 @@ impl<'a> Charts<'a> {
         if let Some((_, retry_at)) = last.filter(|(_, retry_at)| *retry_at > Instant::now()) {
             return Some(retry_at - Instant::now());
         }
-        let error = match self.reconcile(key, &mut chart, &config, turn).await {
+        let error = match self.reconcile(key, &mut chart, &config).await {
+            Err(ChartError::Queued) => return Some(super::DEBOUNCE),
             Err(ChartError::Api(status)) if status.is_conflict() => return Some(super::DEBOUNCE),
             outcome => outcome.err(),
         };
@@ -162,18 +162,17 @@ impl<'a> Charts<'a> {
         }
     }
 
-    async fn reconcile(
-        &self,
-        key: &Key,
-        chart: &mut Value,
-        config: &Value,
-        turn: SemaphorePermit<'_>,
-    ) -> Result<(), ChartError> {
+    /// Takes the permit to start Helm. It does not wait, because that would hold a worker, and what it has read would be outdated.
+    fn turn(&self) -> Result<SemaphorePermit<'_>, ChartError> {
+        self.starting.try_acquire().map_err(|_| ChartError::Queued)
+    }
+
+    async fn reconcile(&self, key: &Key, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
         if is_managed(chart) {
             match (chart.is_being_deleted(), self.is_permitted(chart).await?) {
-                (false, true) => return self.install(chart, config, turn).await,
+                (false, true) => return self.install(chart, config).await,
                 (false, false) => return Err(ChartError::Forbidden(chart.namespace().to_owned())),
-                (true, true) => self.uninstall(chart, turn).await?,
+                (true, true) => self.uninstall(chart).await?,
                 (true, false) => {}
             }
             k3s::delete_binding(&self.api, chart).await?;
@@ -209,7 +208,7 @@ impl<'a> Charts<'a> {
         Guard::new(&self.client, &self.api, chart, release)
     }
 
-    async fn install(&self, chart: &mut Value, config: &Value, turn: SemaphorePermit<'_>) -> Result<(), ChartError> {
+    async fn install(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
         let (release, source) = (Release::of(chart), Source::of(&chart["spec"])?);
         let inputs = Inputs::gather(&self.api, chart, config).await?;
         let was_guarded = self.guard(chart, &release).ensure().await?;
@@ -245,7 +244,11 @@ impl<'a> Charts<'a> {
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
             }
-            let deployment = Deployment { release: &release, current, source, inputs, has_begun, turn };
+            // The download may take minutes.
+            if status != Some("deployed") && chart["status"]["conditions"][0]["status"] == "True" {
+                self.set_status(chart, "Progressing", "", None).await?;
+            }
+            let deployment = Deployment { release: &release, current, source, inputs, has_begun };
             self.deploy(chart, config, deployment, &mut record).await?;
             self.record_deployment(chart, &release);
         } else if status != Some("deployed") {
@@ -282,23 +285,23 @@ impl<'a> Charts<'a> {
         }
     }
 
-    async fn uninstall(&self, chart: &Value, turn: SemaphorePermit<'_>) -> Result<(), ChartError> {
+    async fn uninstall(&self, chart: &Value) -> Result<(), ChartError> {
         let release = Release::of(chart);
         let record = Record::of(chart, &release).unwrap_or_default();
         if !is_installed_for(chart, &release) {
             let message = "nothing was uninstalled, because this HelmChart has not installed a release";
             self.record(chart, EventType::Normal, "UninstallSkipped", message.into());
         } else if let Some(current) = release.current(&self.api).await? {
+            let turn = self.turn()?;
             let (helm, guard) = (self.helm_for(chart, &release)?, self.guard(chart, &release));
             if !(guard.ensure().await? && record.verified) {
                 guard.verify_records(&helm).await?;
             }
             if let Some(data) = data::of(&self.client, &helm, &current).await?.first() {
-                let driver = if release.driver == "secret" { "" } else { "HELM_DRIVER=configmap " };
                 return Err(ChartError::HeldBack {
                     object: data.id.to_string(),
                     reason: data.reason.text(),
-                    command: format!("{driver}helm uninstall -n {} {}", release.namespace, release.name),
+                    command: release.command("uninstall"),
                 });
             }
             drop(turn);

@@ -17,7 +17,8 @@ use crate::objects::{Api, ObjectId};
 use crate::prune::Pruner;
 use crate::prune_exemptions::Reason;
 
-/// The annotation of a HelmChart that names the owners of data that an upgrade may delete, as `KIND/NAME,…`.
+/// The annotation of a HelmChart that names the owners of data that an upgrade may delete, as `KIND/NAME@UID,…`. With the UID, it does not
+/// cover a later object of the same name.
 pub const MAY_DELETE: &str = "xebec.io/helm-may-delete";
 /// The field manager of this controller's writes.
 const MANAGER: &str = "kube-controller-manager";
@@ -27,6 +28,7 @@ pub struct DataObject {
     pub id: ObjectId,
     pub reason: Reason,
     path: String,
+    uid: String,
     /// The resource policy of the live object.
     policy: Option<String>,
 }
@@ -41,7 +43,7 @@ impl DataObject {
     }
 
     fn name(&self) -> String {
-        format!("{}/{}", self.id.kind, self.id.name)
+        format!("{}/{}@{}", self.id.kind, self.id.name, self.uid)
     }
 }
 
@@ -56,7 +58,7 @@ pub async fn of(client: &Client, helm: &Helm<'_>, revision: &Revision) -> Result
             && let Some(reason) = pruner.risk_to_data(&id, &live).await?
         {
             let policy = live.annotation(RESOURCE_POLICY).map(str::to_owned);
-            found.push(DataObject { id: ObjectId::of(&live), reason, path, policy });
+            found.push(DataObject { id: ObjectId::of(&live), reason, path, uid: live.uid().to_owned(), policy });
         }
     }
     Ok(found)

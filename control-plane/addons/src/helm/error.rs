@@ -24,6 +24,8 @@ pub enum ChartError {
     TooLarge(usize, usize),
     #[error("helm failed: {0}")]
     Helm(String),
+    #[error("it waits for the downloads of other charts")]
+    Queued,
     #[error("helm made no progress for {0} s; raise spec.timeout")]
     Timeout(u64),
     #[error("the record {0} of the release cannot be read; keep the record, and upgrade the release once with `helm`")]

@@ -17,7 +17,8 @@ use crate::objects::Api;
 /// The URL prefix under which k3s serves the folder `server/static`.
 const STATIC_URL: &str = "https://%{KUBERNETES_API}%/static/";
 const STABLE_REPOSITORY: &str = "https://charts.helm.sh/stable";
-pub const REGISTRY_CONFIG: &str = "registry.json";
+/// Helm reads only this file for a chart that a repository's index points to in a registry.
+pub const REGISTRY_CONFIG: &str = ".docker/config.json";
 const MAX_MIB: usize = 16;
 const MAX_SOURCES: usize = 100;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);

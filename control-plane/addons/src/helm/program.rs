@@ -82,7 +82,7 @@ impl<'a> Helm<'a> {
     /// Puts the chart and the files of `inputs` into Helm's home directory. A dry run and the upgrade then see the same chart.
     pub async fn download(&self, source: Source, inputs: &Inputs) -> Result<(), ChartError> {
         for (name, content) in &inputs.files {
-            tokio::fs::write(self.home.path().join(name), content).await?;
+            self.put(name, content).await?;
         }
         let (file, folder) = (self.home.path().join(CHART), self.home.path().join("download"));
         let reference = match source {
@@ -146,13 +146,12 @@ impl<'a> Helm<'a> {
     /// Returns what Helm's YAML parser reads in each of the documents, or `None` if it rejects one.
     pub async fn parse_yaml(&self, documents: &[&str]) -> Result<Option<Vec<Value>>, ChartError> {
         let values = json!({"documents": Vec::from_iter(documents.iter().map(|text| BASE64_STANDARD.encode(text)))});
-        tokio::fs::create_dir_all(self.home.path().join("parser/templates")).await?;
         for (name, text) in [
             ("parser/Chart.yaml", "{apiVersion: v2, name: parser, version: 1.0.0}"),
             ("parser/templates/all.yaml", PARSER),
             ("documents.json", &values.to_string()),
         ] {
-            tokio::fs::write(self.home.path().join(name), text).await?;
+            self.put(name, text.as_bytes()).await?;
         }
         let mut template = self.command();
         template.args(["template", "--values=documents.json", "./parser"]);
@@ -175,6 +174,13 @@ impl<'a> Helm<'a> {
         let mut uninstall = self.command();
         uninstall.args(["uninstall", &self.timeout_flag(), "--", &self.release.name]);
         self.run(uninstall, &[]).await
+    }
+
+    /// Writes a file below Helm's home directory.
+    async fn put(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        let file = self.home.path().join(name);
+        tokio::fs::create_dir_all(file.parent().unwrap_or(&file)).await?;
+        tokio::fs::write(file, content).await
     }
 
     fn timeout_flag(&self) -> String {

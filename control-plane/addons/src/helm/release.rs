@@ -54,6 +54,12 @@ impl Release {
         format!("/api/v1/namespaces/{}/{}s", escape(&self.namespace), self.driver)
     }
 
+    /// Returns the command with which the owner applies one of Helm's verbs to the release.
+    pub fn command(&self, verb: &str) -> String {
+        let driver = if self.driver == "secret" { "" } else { "HELM_DRIVER=configmap " };
+        format!("{driver}helm {verb} -n {} {}", self.namespace, self.name)
+    }
+
     /// Returns the release's newest revision that is not superseded, unless that one is uninstalled.
     pub async fn current(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
         Ok(self.newest(api, "status!=superseded").await?.filter(|newest| newest.status() != "uninstalled"))
@@ -89,15 +95,6 @@ impl Release {
             {
                 (version, since) = (Some(newest.object.resource_version().to_owned()), Instant::now());
             }
-        }
-    }
-
-    /// Creates the record of a deleted revision again, unless another has its number by now.
-    pub async fn put_back(&self, client: &Client, Revision { mut object, .. }: Revision) -> Result<(), ChartError> {
-        object["metadata"] = json!({"name": object.name(), "labels": object["metadata"]["labels"]});
-        match write(client, Verb::Post, self.collection(), object).await {
-            Err(status) if status.code != 409 => Err(status.into()),
-            _ => Ok(()),
         }
     }
 

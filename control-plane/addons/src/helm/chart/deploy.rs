@@ -25,8 +25,6 @@ pub struct Deployment<'a> {
     pub inputs: Inputs,
     /// Whether an earlier attempt has not succeeded.
     pub has_begun: bool,
-    /// The permit to start, which another HelmChart gets once Helm has written its revision.
-    pub turn: SemaphorePermit<'a>,
 }
 
 impl Charts<'_> {
@@ -35,9 +33,10 @@ impl Charts<'_> {
         &self,
         chart: &mut Value,
         config: &Value,
-        Deployment { release, current, source, mut inputs, has_begun, turn }: Deployment<'_>,
+        Deployment { release, current, source, mut inputs, has_begun }: Deployment<'_>,
         record: &mut Record,
     ) -> Result<(), ChartError> {
+        let turn = self.turn()?;
         let (helm, digest) = (self.helm_for(chart, release)?, inputs.digest());
         if !record.verified {
             self.guard(chart, release).verify_records(&helm).await?;
@@ -65,15 +64,14 @@ impl Charts<'_> {
         if release.last_number(&self.api).await? != last {
             return Err(ChartError::Superseded);
         }
-        // A retry takes the place of the failed revision, so that `helm rollback` without a number still returns to the one before it.
-        let replaced = failed.filter(|_| is_retry && base.is_some_and(|base| base.status() == "deployed"));
-        let number = if replaced.is_some() { last } else { last + 1 };
+        let deployed = base.filter(|base| base.status() == "deployed").and_then(|base| base.number());
+        let (number, repeated) = (last + 1, failed.filter(|_| is_retry && deployed.is_some()));
         (record.digest, record.attempt) = (String::new(), Some(Attempt::new(&digest, number, chart, config)));
         self.save(chart, record).await?;
         if !has_begun {
             self.set_status(chart, "Progressing", "", Some("")).await?;
         }
-        let outcome = self.run(&helm, operation, &inputs, number, replaced, turn).await;
+        let outcome = self.run(&helm, operation, &inputs, number, repeated, turn).await;
         self.note_data(chart, &helm, outcome.is_ok().then_some(protected), record).await;
         if outcome.is_err() {
             // Helm may have failed before it wrote a revision, and the next one is then the owner's.
@@ -81,40 +79,50 @@ impl Charts<'_> {
             record.attempt = Some(Attempt::new(&digest, written, chart, config));
             self.save(chart, record).await?;
         }
-        outcome
+        match (outcome, deployed) {
+            (Err(ChartError::Helm(message)), Some(deployed)) => Err(ChartError::Helm(format!(
+                "{message}; to return to the deployed revision, run `{} {deployed}`",
+                release.command("rollback")
+            ))),
+            (outcome, _) => outcome,
+        }
     }
 
-    /// Has Helm write the revision `number`. If that is the number of `replaced`, its record makes room, and returns unless Helm wrote one.
+    /// Has Helm write the revision `number`. Once that exists, another HelmChart gets the `turn`, and the record of the `repeated` attempt
+    /// is deleted: `helm rollback` without a number goes back by one, and would report success with the values that have failed.
     async fn run(
         &self,
         helm: &Helm<'_>,
         operation: Operation,
         inputs: &Inputs,
         number: u64,
-        replaced: Option<Revision>,
+        repeated: Option<Revision>,
         turn: SemaphorePermit<'_>,
     ) -> Result<(), ChartError> {
         let release = helm.release;
-        if let Some(replaced) = &replaced {
-            replaced.delete(&self.api).await?;
-        }
         let deployment = async {
             let mut deployment = pin!(helm.deploy(operation, inputs));
-            tokio::select! {
-                outcome = &mut deployment => return outcome,
-                () = release.reaches(&self.api, number) => drop(turn),
+            let early = tokio::select! {
+                outcome = &mut deployment => Some(outcome),
+                () = release.reaches(&self.api, number) => None,
+            };
+            drop(turn);
+            if let Some(repeated) = repeated
+                && release.last_number(&self.api).await.is_ok_and(|last| last == number)
+            {
+                // Helm may still run, and an error must not end it.
+                let _ = repeated.delete(&self.api).await;
             }
-            deployment.await
+            match early {
+                Some(outcome) => outcome,
+                None => deployment.await,
+            }
         };
-        let outcome = tokio::select! {
+        tokio::select! {
             outcome = deployment => outcome,
             // After its hooks, Helm would apply its objects over the owner's rollback.
             () = release.reaches(&self.api, number + 1) => Err(ChartError::Superseded),
-        };
-        if let Some(replaced) = replaced.filter(|_| outcome.is_err()) {
-            release.put_back(&self.client, replaced).await?;
         }
-        outcome
     }
 
     /// Protects the new revision's data from the owner's rollback, and records which of the `protected` objects a successful upgrade has

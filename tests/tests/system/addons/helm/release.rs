@@ -21,11 +21,16 @@ fn upgrade_that_would_delete_a_database_changes_nothing_until_the_annotation_nam
     }
     // As version 0.7 has left it.
     setup.kubectl.run("annotate statefulset db helm.sh/resource-policy=keep")?;
-    setup.apply(&chart("shop", json!({"a": "third"})))?;
-    let annotate = "annotate -n kube-system helmchart/shop --overwrite xebec.io/helm-may-delete=StatefulSet/db";
-    setup.has_status("shop", annotate)?;
+    let drop_database = |a: &str| {
+        setup.apply(&chart("shop", json!({"a": a})))?;
+        let uid = setup.kubectl.run("get statefulset db -o jsonpath={.metadata.uid}")?;
+        let annotate =
+            format!("annotate -n kube-system helmchart/shop --overwrite xebec.io/helm-may-delete=StatefulSet/db@{uid}");
+        setup.has_status("shop", &annotate).map(|()| annotate)
+    };
+    let annotate = drop_database("third")?;
     setup.shows("shop", "2:second::")?;
-    setup.kubectl.run(annotate)?;
+    setup.kubectl.run(&annotate)?;
     setup.shows("shop", "3:third::")?;
     prints(&setup.kubectl, "get statefulsets -o name", "")?;
 
@@ -33,11 +38,17 @@ fn upgrade_that_would_delete_a_database_changes_nothing_until_the_annotation_nam
     setup.shows("shop", "4:fourth::")?;
     setup.has_status("shop", "may hold data: PersistentVolumeClaim default/data")?;
     setup.kubectl.run("delete pvc data")?;
-    prints(&setup.kubectl, "get -n kube-system helmchart/shop -o jsonpath={.status.conditions[*].message}", "")
+    prints(&setup.kubectl, "get -n kube-system helmchart/shop -o jsonpath={.status.conditions[*].message}", "")?;
+
+    // The annotation does not cover the next database of that name.
+    setup.apply(&chart("shop", json!({"a": "fifth", "extra": database})))?;
+    setup.shows("shop", "5:fifth::")?;
+    drop_database("sixth")?;
+    setup.shows("shop", "5:fifth::")
 }
 
 #[test]
-fn owners_rollback_without_a_number_skips_the_retries_and_keeps_their_claim() -> Result<()> {
+fn failed_upgrade_names_the_rollback_which_reaches_no_retry_and_keeps_the_claim() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -54,7 +65,13 @@ fn owners_rollback_without_a_number_skips_the_retries_and_keeps_their_claim() ->
         ensure!(seen.len() > 2);
         Ok(())
     })?;
-    setup.sh("helm rollback shop")?;
+    eventually("only the last failure has a record", WAIT_TIMEOUT, || {
+        ensure!(failed()?.split_whitespace().count() == 1);
+        Ok(())
+    })?;
+    setup.has_status("shop", "run `helm rollback -n default shop 1`")?;
+    setup.sh("! helm rollback shop")?;
+    setup.sh("helm rollback -n default shop 1")?;
     setup.shows("shop", "1:good::")?;
     setup.has_status("shop", "in the state deployed; it stays so")?;
     prints(&setup.kubectl, "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}", "data")
@@ -96,6 +113,27 @@ fn charts_that_wait_for_their_hooks_block_no_other_chart() -> Result<()> {
     taking["spec"]["takeOwnership"] = true.into();
     setup.apply(&taking)?;
     setup.shows("shop", "1:::")
+}
+
+#[test]
+fn helm_chart_is_not_ready_without_its_release_while_the_repositories_of_others_hang() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "first"})))?;
+    setup.has_status("shop", "Deployed")?;
+    let repository = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let mut downloads = Vec::new();
+    for name in ["one", "two"] {
+        let mut hanging = chart(name, Value::Null);
+        hanging["spec"] = json!({"repo": format!("http://{}", repository.local_addr()?), "chart": name});
+        setup.apply(&hanging)?;
+        downloads.push(repository.accept()?);
+    }
+    setup.sh("helm uninstall shop")?;
+    setup.has_status("shop", "Progressing")?;
+    drop((repository, downloads));
+    setup.shows("shop", "1:first::")
 }
 
 #[test]
