@@ -75,6 +75,11 @@ pub fn redact_for_display(message: &str) -> String {
     without(message, &COMPILED[..PATTERNS.len()], Vec::new())
 }
 
+/// Joins the lines of a runtime's message. A command that it quotes may have several, and is redacted only to the end of its line.
+pub(crate) fn on_one_line(message: &str) -> String {
+    message.replace('\n', " ")
+}
+
 /// Returns `text` with the `secrets` ranges and all matches of `patterns` redacted. All matches are found before any is replaced, because
 /// one replacement could hide part of another secret from the search.
 fn without(text: &str, patterns: &[Regex], mut secrets: Vec<Range<usize>>) -> String {

@@ -241,9 +241,11 @@ impl Mounts<'_> {
             }
             None => plain,
         };
+        // An expanded path may hold a Secret's value.
+        let quoted = |path| expression.map_or(path, str::to_owned);
         match subpath {
-            Some(path) if path.starts_with('/') => Err(VolumeMountError::AbsoluteSubPath(path)),
-            Some(path) if path.split('/').any(|p| p == "..") => Err(VolumeMountError::SubPathBacksteps(path)),
+            Some(path) if path.starts_with('/') => Err(VolumeMountError::AbsoluteSubPath(quoted(path))),
+            Some(path) if path.split('/').any(|p| p == "..") => Err(VolumeMountError::SubPathBacksteps(quoted(path))),
             other => Ok(other),
         }
     }
@@ -333,13 +335,16 @@ mod tests {
                 ..Default::default()
             },
             images: &Images::new(),
-            environment: &[],
+            environment: &[("SECRET".to_owned(), "/hunter2".to_owned())],
             pod_ips: &[],
             cluster_domain: "",
             restart_count: 0,
             recursive_read_only: false,
             users: &cri::UserNamespace::default(),
         };
+        let expanding = VolumeMount { sub_path_expr: Some("$(SECRET)".into()), ..Default::default() };
+        let refused = mounts.subpath(&expanding).expect_err("it is absolute").to_string();
+        assert_eq!(refused, "error SubPath `$(SECRET)` must not be an absolute path");
         for (volume, below) in [("data", "pv-1/app/2"), ("config", "config/app/2")] {
             let expected = directory.path().join("volume-subpaths").join(below);
             assert_eq!(mounts.subpath_target(2, volume), expected);

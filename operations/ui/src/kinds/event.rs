@@ -3,18 +3,13 @@
 use api_machinery::ObjectExt;
 use serde_json::Value;
 
+use crate::redact::on_one_line;
 use crate::row::{Level, Row, key};
 
-/// How a node begins its own account of a failed probe.
-const OF_THE_NODE: [&str; 7] = [
-    "HTTP probe failed with statuscode",
-    "Get \"",
-    "dial tcp",
-    "command timed out",
-    "service unhealthy (responded with",
-    "timeout: health rpc did not complete",
-    "error: failed to connect service",
-];
+/// The usual causes of a failed probe. Only these words are shown, because a command's output can look like the node's own message.
+const CAUSES: [&str; 5] =
+    ["connection refused", "context deadline exceeded", "i/o timeout", "command timed out", "service unhealthy"];
+const STATUS_CODE: &str = "HTTP probe failed with statuscode: ";
 
 pub fn describe(mut row: Row, event: &Value) -> Row {
     let about = |field: &str| event.text(&["involvedObject", field]);
@@ -34,6 +29,7 @@ pub fn describe(mut row: Row, event: &Value) -> Row {
 
 fn without_output(reason: &str, message: &str) -> String {
     match reason {
+        "Failed" => on_one_line(message),
         "FailedPostStartHook" => "PostStartHook failed".to_owned(),
         "FailedPreStopHook" => "PreStopHook failed".to_owned(),
         "Unhealthy" | "ProbeWarning" => without_probe_output(message).unwrap_or_else(|| message.to_owned()),
@@ -45,8 +41,9 @@ fn without_output(reason: &str, message: &str) -> String {
 fn without_probe_output(message: &str) -> Option<String> {
     let marks = [" probe failed: ", " probe warning: "].into_iter();
     let (head, output) = message.split_at(marks.filter_map(|mark| Some(message.find(mark)? + mark.len())).min()?);
-    let own = output.lines().next().filter(|line| OF_THE_NODE.iter().any(|start| line.starts_with(start)));
-    (!output.is_empty()).then(|| format!("{head}{}", own.unwrap_or("[`kubectl events` has its output]")))
+    let has_code = output.strip_prefix(STATUS_CODE).is_some_and(|code| code.parse::<u16>().is_ok());
+    let cause = has_code.then_some(output).or_else(|| CAUSES.into_iter().find(|cause| output.contains(cause)));
+    (!output.is_empty()).then(|| format!("{head}{}", cause.unwrap_or("[`kubectl events` has its output]")))
 }
 
 #[cfg(test)]
@@ -61,6 +58,8 @@ mod tests {
         for (reason, message) in [
             ("Unhealthy", "Readiness probe failed: + login hunter2"),
             ("Unhealthy", "(combined from similar events): Liveness probe failed: dial tcp: refused\nhunter2"),
+            ("Unhealthy", "Liveness probe failed: Get \"http://db/hunter2\": dial tcp: connection refused"),
+            ("Unhealthy", "Liveness probe failed: HTTP probe failed with statuscode: 500 for hunter2"),
             ("ProbeWarning", "Startup probe warning: Probe terminated redirects, Response body: hunter2"),
             ("FailedPreStopHook", "Exec lifecycle hook ([sh]) failed, message: \"hunter2\""),
         ] {
@@ -69,5 +68,7 @@ mod tests {
         for message in ["Readiness probe failed: HTTP probe failed with statuscode: 500", "Liveness probe failed: "] {
             assert_eq!(why("Unhealthy", message), message);
         }
+        let refused = "Liveness probe failed: dial tcp 10.42.0.2:80: connect: connection refused";
+        assert_eq!(why("Unhealthy", refused), "Liveness probe failed: connection refused");
     }
 }

@@ -4,10 +4,13 @@ use api_machinery::{ObjectExt, Timestamp, pod_columns};
 use serde_json::{Value, json};
 
 use super::{condition, quantity};
+use crate::redact::on_one_line;
 use crate::row::{Level, Row};
 
 /// The number of restarts from which a container that runs again counts as crashing.
 const CRASHES: i64 = 3;
+/// The exit codes of a container that has stopped on request, was killed by SIGKILL or SIGTERM, or was lost by its runtime.
+const CODES_OF_A_REBOOT: [i64; 4] = [0, 137, 143, 255];
 /// How long a container must run to count as recovered, as for the kubelet's backoff.
 pub const RECOVERY_SECONDS: i64 = 600;
 
@@ -88,15 +91,17 @@ fn last_run(container: &Value) -> &Value {
     &container["lastState"]["terminated"]
 }
 
-/// Returns whether a running container has been restarted often. Its last run must have been short, or have run out of memory, because
-/// each reboot counts as a restart too. The exit code says nothing, since a container that fails its liveness probe may exit with 0.
+/// Returns whether a running container has been restarted often. Each reboot counts as a restart too, so its last run must have been
+/// short, or have failed by itself. A short run counts with any exit code, since a container that fails its liveness probe may exit with 0.
 fn is_crashing(container: &Value) -> bool {
     let last = last_run(container);
     let second = |field: &str| Some(last.text(&[field]).parse::<Timestamp>().ok()?.as_second());
     let length = second("finishedAt").zip(second("startedAt")).map(|(end, start)| end - start);
+    let has_failed = last["reason"] == "OOMKilled"
+        || last.number(&["exitCode"]).is_some_and(|code| !CODES_OF_A_REBOOT.contains(&code));
     container["state"]["running"].is_object()
         && container.number(&["restartCount"]) >= Some(CRASHES)
-        && length.is_some_and(|length| length < RECOVERY_SECONDS || last["reason"] == "OOMKilled")
+        && length.is_some_and(|length| length < RECOVERY_SECONDS || has_failed)
 }
 
 /// Returns when a container last started, if all that is known against it is how that run ended.
@@ -150,7 +155,7 @@ fn failure(pod: &Value, container: &Value) -> Option<String> {
             "cannot start: PostStartHook failed".to_owned()
         }
         "RunContainerError" => {
-            format!("cannot start{}: {}", program(pod, container), state.text(&["waiting", "message"]))
+            format!("cannot start{}: {}", program(pod, container), on_one_line(state.text(&["waiting", "message"])))
         }
         _ => format!("cannot start: {}", state.text(&["waiting", "message"])),
     };
@@ -194,7 +199,9 @@ fn pull_error(mut message: &str) -> &str {
 fn ended(pod: &Value, container: &Value, terminated: &Value) -> String {
     match (terminated.text(&["reason"]), terminated.number(&["exitCode"])) {
         ("OOMKilled", _) => "ran out of memory".to_owned(),
-        ("StartError", _) => format!("failed to start{}: {}", program(pod, container), terminated.text(&["message"])),
+        ("StartError", _) => {
+            format!("failed to start{}: {}", program(pod, container), on_one_line(terminated.text(&["message"])))
+        }
         (_, Some(code)) => format!("exited with code {code}"),
         (_, None) => "exited".to_owned(),
     }

@@ -24,5 +24,5 @@ pub fn why(cron_job: &Row, rows: &Rows, now: Timestamp) -> Option<String> {
     let since = cron_job.text("succeeded").max(cron_job.text("created"));
     (cron_job.text("concurrency") == "Replace"
         && due(since, LATER_RUNS + 1)? <= cron_job.text("scheduled").parse().ok()?)
-    .then(|| format!("no run has succeeded since {since}, and each replaces the one before"))
+    .then(|| format!("no run has succeeded since {since}, although several have been due"))
 }

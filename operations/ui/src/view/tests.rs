@@ -231,16 +231,33 @@ fn replication_controller_or_replica_set_is_listed_only_while_it_lacks_pods() {
 }
 
 #[test]
+fn command_with_several_lines_is_redacted_whole_in_a_runtimes_message() {
+    let message = "exec: \"/app a\\n hunter2\": stat /app a\n hunter2: no such file or directory";
+    let with = |state| pod(json!({"containerStatuses": [{"name": "c", "state": state}]}));
+    for object in [
+        with(json!({"waiting": {"reason": "RunContainerError", "message": message}})),
+        with(json!({"terminated": {"reason": "StartError", "exitCode": 128, "message": message}})),
+        json!({"kind": "Event", "metadata": {"name": "e"}, "type": "Warning", "reason": "Failed", "message": message}),
+    ] {
+        let kind = crate::kinds::watched().find(|kind| object["kind"] == kind.name).unwrap();
+        let shown = crate::redact::redact_for_display(&kind.row(&object).why);
+        assert!(shown.ends_with("exec: [redacted]: no such file or directory"), "{shown}");
+    }
+}
+
+#[test]
 fn container_that_keeps_crashing_is_listed_also_while_it_runs() {
-    for (restarts, started, finished, reason, is_listed) in [
-        (3, "2026-01-01T00:08:00Z", "2026-01-01T00:09:00Z", "Completed", true),
-        (2, "2026-01-01T00:08:00Z", "2026-01-01T00:09:00Z", "Error", false),
-        (9, "2025-12-31T23:58:00Z", "2025-12-31T23:59:00Z", "Error", false),
-        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "Unknown", false),
-        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "OOMKilled", true),
+    for (restarts, started, finished, reason, code, is_listed) in [
+        (3, "2026-01-01T00:08:00Z", "2026-01-01T00:09:00Z", "Completed", 0, true),
+        (2, "2026-01-01T00:08:00Z", "2026-01-01T00:09:00Z", "Error", 1, false),
+        (9, "2025-12-31T23:58:00Z", "2025-12-31T23:59:00Z", "Error", 1, false),
+        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "Unknown", 255, false),
+        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "Error", 143, false),
+        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "Error", 139, true),
+        (9, "2025-12-01T00:00:00Z", "2026-01-01T00:09:00Z", "OOMKilled", 137, true),
     ] {
         let last =
-            json!({"terminated": {"startedAt": started, "finishedAt": finished, "reason": reason, "exitCode": 0}});
+            json!({"terminated": {"startedAt": started, "finishedAt": finished, "reason": reason, "exitCode": code}});
         let mut status = condition("Ready", "True", "");
         status["containerStatuses"] =
             json!([{"name": "c", "restartCount": restarts, "state": {"running": {}}, "lastState": last}]);
