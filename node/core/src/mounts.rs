@@ -67,6 +67,12 @@ pub fn at(path: &Path) -> Result<Option<Mount>, MountError> {
     Ok(all.into_iter().rfind(|mount| mount.point == path))
 }
 
+/// Returns the mount that holds `path`, which must have no symbolic links.
+pub fn around(path: &Path) -> Result<Option<Mount>, MountError> {
+    let above = below(Path::new("/"))?.into_iter().filter(|mount| path.starts_with(&mount.point));
+    Ok(above.max_by_key(|mount| mount.point.as_os_str().len()))
+}
+
 /// Returns whether something is mounted at exactly this path. Since Linux 5.8 this does not read the mount table, which grows with every
 /// pod. Do not use it for network file systems, where accessing the path may hang.
 pub fn is_mount_point(path: &Path) -> Result<bool, MountError> {

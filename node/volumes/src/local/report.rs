@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node as NodeObject;
 use kube::api::{Api, Patch, PatchParams};
 use node_core::api::message;
 use node_core::config::AgentConfig;
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use node_core::mounts;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -117,8 +117,10 @@ impl LocalVolumes {
 }
 
 impl Node {
+    /// `statvfs` does not show that ext4 has stopped writing after an error.
     fn is_read_only(&self) -> bool {
-        statvfs(self.folders.root()).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::RDONLY))
+        let mount = self.folders.root().canonicalize().ok().and_then(|root| mounts::around(&root).ok()?);
+        mount.is_some_and(|mount| mount.read_only)
     }
 
     fn report(&self, earlier: &[std::sync::Arc<Node>]) -> CapacityReport {

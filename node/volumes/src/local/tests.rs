@@ -357,3 +357,19 @@ async fn disk_has_no_capacity_and_is_reported_while_it_is_read_only() {
         assert_eq!((report.capacity > 0, problems.is_empty()), (is_usable, is_usable), "{problems:?}");
     }
 }
+
+#[tokio::test]
+async fn disk_that_the_kernel_has_made_read_only_after_an_error_is_reported() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let disk = deleted::small_disk(&fixture);
+    let script = r#"cd "$0" && truncate -s 16M image && mkfs.ext4 -q image && mkdir ext4 && mount -o loop,errors=remount-ro image ext4"#;
+    crate::exec::run("sh", &["-c", script, disk.to_str().expect("text")]).expect("mounted");
+    let volumes = open(&disk.join("ext4"));
+    assert_eq!(volumes.report().await.2, [""; 0]);
+    let device = mounts::at(&disk.join("ext4")).expect("mountinfo").expect("a mount").source;
+    let trigger = format!("/sys/fs/ext4/{}/trigger_fs_error", device.trim_start_matches("/dev/"));
+    std::fs::write(trigger, "test").expect("triggered");
+    assert_eq!(volumes.report().await.2.len(), 1);
+}
