@@ -31,7 +31,8 @@ fn start_with_policies(files: &IdentityProvider, directory: &Path) -> Result<Clu
         "staticManifestsDir": directory});
     let plugins = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
         "plugins": [{"name": "ValidatingAdmissionPolicy", "configuration": configuration}]});
-    start(&[files.flag("admission-control-config-file", plugins)?])
+    // The oldest version that has static policies, so that a lowering would end them.
+    start(&[files.flag("admission-control-config-file", plugins)?, "--kubernetes-version=1.37".to_owned()])
 }
 
 #[test]
