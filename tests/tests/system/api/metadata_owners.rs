@@ -42,6 +42,7 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
 /// that removes it from objects or keeps it correct.
 const MARKS: &[(&str, End)] = &[
     (".deviceclass.resource.k8s.io/devices", NoMark),
+    (".docker/config.json", NoMark),
     (".kube/cache", NoMark),
     (".kube/config", NoMark),
     ("alpha.kubernetes.io/provided-node-ip", By("node/src/node/registration.rs")),
@@ -214,6 +215,7 @@ const MARKS: &[(&str, End)] = &[
     ("scheduler.alpha.kubernetes.io/tolerationsWhitelist", User),
     ("scheduling.k8s.io/group-template-name", User),
     ("scheduling.k8s.io/parent-compositepodgroup", User),
+    ("scheduling.k8s.io/workload-name", User),
     ("seccomp.security.alpha.kubernetes.io/pod", User),
     ("security.alpha.kubernetes.io/sysctls", User),
     ("security.alpha.kubernetes.io/unsafe-sysctls", User),
