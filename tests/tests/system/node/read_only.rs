@@ -39,7 +39,11 @@ fn node_with_a_read_only_disk_takes_no_new_pods_and_evicts_none() -> Result<()> 
     let volumes = cluster.data_dir().join("agent/storage");
     std::fs::create_dir_all(&volumes)?;
     run(Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "volumes"]).arg(&volumes), "")?.ok()?;
-    eventually("the disk of the volumes counts too", TIMEOUT, || contains(&taints()?, "disk-pressure"))?;
+    eventually("the node takes no volumes", TIMEOUT, || {
+        ensure!(kubectl.run(r"get node node-1 -o 'jsonpath={.metadata.annotations.local\.xebec\.io/room}'")? == "0");
+        Ok(())
+    })?;
+    ensure!(taints()?.trim().is_empty(), "the disk of the volumes keeps other pods out");
     run(Command::new("umount").arg(&volumes), "")?.ok()?;
     contains(&phase()?, "Running")
 }

@@ -301,7 +301,8 @@ fn alarm_of_the_quota_ends_although_the_disk_is_low() -> Result<()> {
 /// Fills the disks of the second and the third of three masters, and waits until all refuse writes. Then it frees them.
 fn two_full_disks_stop_writes(programs: [PathBuf; 3]) -> Result<()> {
     let network = Network::new()?;
-    let mut flags = vec!["--disable-agent".to_owned()];
+    // The newest version that the last release has.
+    let mut flags = vec!["--disable-agent".to_owned(), "--kubernetes-version=1.37".to_owned()];
     let mut masters = Vec::new();
     for (number, program) in (1..).zip(programs) {
         let mut master = SmallMaster::start(program, network.host(10 + number)?, &format!("master-{number}"), &flags)?;

@@ -23,6 +23,8 @@ pub fn there_and_back(reader: &mut Reader, packages: &Packages, machines: [&Fres
     let directory = tempfile::tempdir()?;
     if let Some(older) = released(&directory)? {
         first.give(&older)?;
+        contains(&first.fail("xebec upgrade --settle 0s ./xebec")?, "Kubernetes 1.38")?;
+        first.run("xebec cluster kubernetes-version 1.37")?;
     } else {
         first.run("cp /usr/bin/xebec .; echo >>xebec")?;
     }
