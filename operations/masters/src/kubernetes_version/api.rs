@@ -55,6 +55,13 @@ pub struct Master {
     pub done: bool,
 }
 
+impl Master {
+    /// Returns the Kubernetes version with which the master last started.
+    pub fn version(&self) -> Option<KubernetesVersion> {
+        super::rollout::version_in(&self.kubernetes)
+    }
+}
+
 pub struct Api {
     pub store: Store,
     pub current: Current,

@@ -65,6 +65,11 @@ pub(super) enum StepError {
     LockedGate { version: KubernetesVersion, gate: &'static str, others: String },
 }
 
+/// Returns the version in the text of a master's features, which may go on with its feature gates.
+pub(super) fn version_in(features: &str) -> Option<KubernetesVersion> {
+    features.split(' ').next()?.parse().ok()
+}
+
 impl Rollout {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -160,8 +165,7 @@ impl Record {
             return Err(StepError::Skipped(version));
         }
         let is_behind = |master: &&String| {
-            let runs = self.rollout.features_of(master);
-            let runs = runs.split(' ').next().and_then(|runs| runs.parse().ok());
+            let runs = version_in(&self.rollout.features_of(master));
             runs.is_some_and(is_far) || self.lowered_from().is_some_and(is_far) && !self.is_done(master)
         };
         if let Some(master) = members.iter().find(is_behind) {
