@@ -13,6 +13,8 @@ use crate::prune_exemptions::Reason;
 
 /// What `applied` holds for a Job that an earlier version has listed, and may have run.
 pub const UNKNOWN: &str = "unknown";
+/// How many replaced copies of a file are remembered.
+const REPLACED_LIMIT: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,6 +27,8 @@ pub struct Addon {
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
+    /// The digests of the stored copies that were replaced, the latest first.
+    pub replaced: Vec<String>,
     /// Whether the last master that had the file has seen it disappear. The stored copy is then not applied. If the whole folder or the
     /// master has disappeared instead, the stored copy stays in effect.
     pub withdrawn: bool,
@@ -79,6 +83,8 @@ pub fn is_bundled(file: &str) -> bool {
 impl Addon {
     /// Records the state of this add-on's `file` in one master's manifests folder. The file replaces the stored copy if it differs from
     /// what this master last recorded, or if no copy is in effect. Nothing can tell the age of any other copy.
+    ///
+    /// A master that has missed edits may report one of them late. So its file does not bring back a copy that has been replaced.
     pub fn observe(&mut self, observer: &Observer<'_>, file: Option<&File>) {
         let &Observer { master, folder, cluster_id, masters } = observer;
         if file == Some(&File::Changing) {
@@ -105,12 +111,17 @@ impl Addon {
         };
         match file {
             File::Read(manifest) => {
-                let is_edit = !source.digest.is_empty() && source.digest != manifest.digest;
+                let is_late = source.digest != self.digest
+                    && self.in_effect_on().is_some()
+                    && self.replaced.contains(&manifest.digest);
+                let is_edit = !source.digest.is_empty() && source.digest != manifest.digest && !is_late;
                 let is_vacant = std::mem::take(&mut self.withdrawn)
                     || self.digest.is_empty()
                     || is_bundled(&self.file) && self.in_effect_on().is_none();
                 if manifest.digest != self.digest && (is_edit || is_vacant) {
-                    self.digest.clone_from(&manifest.digest);
+                    self.replaced.insert(0, std::mem::replace(&mut self.digest, manifest.digest.clone()));
+                    self.replaced.retain(|digest| !digest.is_empty());
+                    self.replaced.truncate(REPLACED_LIMIT);
                     self.manifest = manifest.compressed.clone();
                 }
                 if source.digest != manifest.digest {
@@ -251,6 +262,11 @@ mod tests {
             ("a1 b-", "1", 0),
             ("a2 b1", "2", 1),
             ("a1 b1 b2 a1", "2", 1),
+            ("a1 b1 a2 a3 b2", "3", 1),
+            ("a1 b1 a2 a3 b4", "4", 1),
+            ("a1 b1 a2 b2 b1", "1", 1),
+            ("a1 b1 a2 a3 b2 a2", "2", 0),
+            ("a1 b1 a2 a3 a- b2", "2", 0),
             ("a1 b2 a- b2", "1", 1),
             ("a1 b2 a- b3", "3", 0),
             ("a1 b1 a- b- b2", "2", 0),

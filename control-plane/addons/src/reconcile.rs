@@ -85,8 +85,10 @@ impl Reconciler {
     async fn reconcile(&mut self, addons: Addons, stored: &Stored) {
         let mut addons: Vec<Addon> = addons.into_values().collect();
         addons.sort_by(|a, b| a.file.cmp(&b.file));
-        let mut files = self.load(&addons);
         let mut api = Api::new(self.client.clone());
+        // Before anything is applied, because a file that has returned must recreate what was deleted meanwhile.
+        self.forget_released(&mut api, &mut addons).await;
+        let mut files = self.load(&addons);
         // What files ask for, and what they may ask for once its kind is served.
         let (mut wanted, mut unknown) = (BTreeSet::new(), Vec::new());
         let (mut located, mut current) = (Vec::<Located<'_>>::new(), BTreeMap::new());
@@ -115,7 +117,9 @@ impl Reconciler {
             }
         }
         self.apply(&api, &mut addons, located, current).await;
-        self.forget_released(&mut api, &mut addons, &wanted).await;
+        for addon in &mut addons {
+            self.update(addon, |addon| addon.held.retain(|(id, _)| !wanted.contains(id))).await;
+        }
         let is_settled = self.changed.elapsed() >= PRUNE_DELAY && !stored.has_changed().unwrap_or(true);
         if is_settled && !addons.iter().any(Addon::is_broken) {
             let is_wanted = |id: &ObjectId| wanted.contains(id) || unknown.iter().any(|object| object.may_be(id));
@@ -212,11 +216,11 @@ impl Reconciler {
     }
 
     /// Updates each add-on's list of held objects, which are those that were not pruned although no manifest has them any more. An object
-    /// leaves the list if it was deleted, has lost the annotation that marks it as managed, or is in a manifest file again.
-    async fn forget_released(&mut self, api: &mut Api, addons: &mut [Addon], wanted: &BTreeSet<ObjectId>) {
+    /// leaves the list if it was deleted, or has lost the annotation that marks it as managed.
+    async fn forget_released(&mut self, api: &mut Api, addons: &mut [Addon]) {
         for addon in addons {
             let mut held = BTreeSet::new();
-            for (id, reason) in addon.held.iter().filter(|(id, _)| !wanted.contains(id)) {
+            for (id, reason) in &addon.held {
                 let found = api.find(id).await;
                 if found.map_or(true, |found| found.is_some_and(|(_, live)| is_managed(&live))) {
                     held.insert((id.clone(), *reason));

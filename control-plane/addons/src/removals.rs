@@ -56,6 +56,12 @@ impl Removals {
         if std::mem::take(&mut self.has_missed_file) {
             return;
         }
+        // An object may have moved to a file whose copy on this master is not the one in effect.
+        let defined = self.latest.values().filter_map(|entry| match &entry.file {
+            File::Read(manifest) => Some(&*manifest.objects),
+            _ => None,
+        });
+        let defined = BTreeSet::from_iter(defined.flatten());
         for (name, before) in before {
             let now = self.settled.get_mut(&name).filter(|now| now.directory == before.directory);
             let (File::Read(old), Some(now)) = (&before.file, now) else {
@@ -63,7 +69,8 @@ impl Removals {
             };
             match &now.file {
                 File::Read(new) if new.ends_with_newline || !old.ends_with_newline => {
-                    self.confirmed.insert(name, &*old.objects - &*new.objects);
+                    let removed = old.objects.iter().filter(|id| !defined.contains(id));
+                    self.confirmed.insert(name, removed.cloned().collect());
                 }
                 File::Broken(_) | File::Unreadable(_) => now.file = before.file,
                 _ => {}
@@ -116,6 +123,7 @@ mod tests {
             ("a=x b=y | ", ""),
             ("a=x b=y c=z | a=x", ""),
             ("a=x b=y | a=xz", ""),
+            ("a=xyz | a=x b=y", "z"),
             ("a=xyz | a=x~", ""),
             ("a=xy | a=!", ""),
             ("a=xy | a=! | a=x", "y"),

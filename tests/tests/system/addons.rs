@@ -130,6 +130,21 @@ fn addon_manifests_are_applied_and_pruned() -> Result<()> {
     })
 }
 
+#[test]
+fn file_that_returns_at_once_recreates_its_deleted_objects_and_leaves_the_others_alone() -> Result<()> {
+    let cluster = Cluster::control_plane_and(&["--disable-helm-controller"])?;
+    let (kubectl, file) = (cluster.kubectl()?, folder(cluster.data_dir())?.join("maps.yaml"));
+    let text = config_map("a", "first") + &config_map("b", "first");
+    fs::write(&file, &text)?;
+    prints(&kubectl, VALUES, "first first")?;
+    fs::remove_file(&file)?;
+    has_event(&kubectl, "kept ConfigMap default/a")?;
+    kubectl.run("delete configmap a")?;
+    kubectl.run(r#"patch configmap b -p {"data":{"key":"edited"}}"#)?;
+    fs::write(&file, &text)?;
+    prints(&kubectl, VALUES, "first edited")
+}
+
 /// Deletes the objects that were removed from an add-on's manifest but are exempt from automatic pruning. It runs the `kubectl` commands
 /// that `xebec status` shows for them, of which there must be `expected`.
 fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
