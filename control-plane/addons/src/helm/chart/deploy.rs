@@ -51,6 +51,8 @@ impl Charts<'_> {
             None => None,
         };
         if let Some(failed) = &failed {
+            // The master that ran Helm may have stopped before it could do so.
+            self.note_data(chart, &helm, None, record).await;
             hooks::wait(&self.client, &helm, failed, !is_retry).await?;
         }
         let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);

@@ -78,6 +78,26 @@ fn failed_upgrade_names_the_rollback_which_reaches_no_retry_and_keeps_the_claim(
 }
 
 #[test]
+fn claim_of_an_interrupted_upgrade_is_protected_while_its_hook_is_awaited() -> Result<()> {
+    let Some(mut setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "good"})))?;
+    setup.shows("shop", "1:good::")?;
+    let hook = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "hook", "annotations": {"helm.sh/hook": "post-upgrade"}},
+        "spec": {"containers": [{"name": "main", "image": "none"}]},
+    });
+    setup.apply(&chart("shop", json!({"claims": ["data"], "extra": hook})))?;
+    prints(&setup.kubectl, "get pods -o jsonpath={.items[*].metadata.name}", "hook")?;
+    setup.cluster.kill()?;
+    setup.cluster.spawn()?;
+    eventually("the claim is kept", WAIT_TIMEOUT, || {
+        contains(&setup.kubectl.run("get pvc data -o jsonpath={.metadata.annotations}")?, "keep")
+    })
+}
+
+#[test]
 fn helm_chart_is_ready_only_while_deployed_and_owns_its_release_after_a_replacement() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
