@@ -216,8 +216,8 @@ impl<'a> Request<'a> {
 
     /// Returns the installed settings that stay whatever files there are, and the files to read over them.
     fn layers(&self, drop_ins: &[PathBuf]) -> Result<(Settings, Vec<PathBuf>)> {
-        if self.extends || self.files.is_empty() {
-            return Ok((Settings::new(), [&self.installed.sources, drop_ins, &self.files].concat()));
+        if self.files.is_empty() {
+            return Ok((Settings::new(), [&self.installed.sources, drop_ins].concat()));
         }
         let of_cluster = ClusterSettings::new(&Values::new(), false)?.all_values();
         let is_in_use = |name| !self.installed.is_unfinished && IN_USE.contains(&name);
@@ -225,7 +225,8 @@ impl<'a> Request<'a> {
         let before = self.before()?;
         let kept =
             before.iter().filter(|(name, _)| stays(name.as_str())).map(|(name, value)| (name.clone(), value.clone()));
-        Ok((kept.collect(), [drop_ins, &self.files].concat()))
+        let extended = if self.extends { &self.installed.sources[..] } else { &[] };
+        Ok((kept.collect(), [extended, drop_ins, &self.files].concat()))
     }
 
     fn over<'b>(&'b self, base: &'b Settings, files: &'b [PathBuf]) -> Configuration<'b> {

@@ -117,6 +117,7 @@ fn typing_error_or_empty_value_removes_no_setting() {
     assert!(mistyped.install(&["max-pods: 8"], "").ends_with("must be corrected first:"));
     let machine = Machine { file: "{data-dir: /srv, node-name: a, audit-log-path: /log}", ..Machine::default() };
     assert_eq!(machine.install(&["{data-dir: , node-name: '', audit-log-path: /log}"], ""), "unchanged");
+    assert_eq!(machine.install(&["INSTALLED", "{data-dir: , node-name: ''}"], "--prune"), "unchanged");
     assert_eq!(machine.install(&["{max-pods: 8, audit-log-path: }"], ""), "audit-log-path");
     let tainted = Machine { file: "node-taint: ['a=1:NoSchedule', 'a=1:NoExecute']", ..Machine::default() };
     assert_eq!(tainted.install(&["node-taint: ['a=2:NoSchedule']"], ""), "node-taint a:NoExecute");
