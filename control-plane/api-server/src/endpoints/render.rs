@@ -59,7 +59,7 @@ pub(crate) fn cached(cx: &Context, resource: &Resource, stored: &CachedObject) -
 
 /// Renders an object in its storage version as a response.
 pub(crate) fn object(cx: &Context, resource: &Resource, status: StatusCode, stored: Bytes) -> Result<Response, Status> {
-    if cx.accepted.is_plain() && resource.conversion.is_none() && !cx.query.pretty {
+    if cx.accepted.is_plain() && resource.conversion_of(&stored).is_none() && !cx.query.pretty {
         return Ok(Response::json(status, [&stored[..], b"\n"].concat()));
     }
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {

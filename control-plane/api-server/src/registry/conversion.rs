@@ -12,7 +12,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, ObjectMutExt, Schema, Status};
+use api_machinery::{ObjectExt, ObjectMutExt, Schema, Status, scan};
 use features::Features;
 use serde_json::Value;
 use structural::{Crd, Version};
@@ -59,6 +59,17 @@ pub(crate) struct ConversionFuncs {
 }
 
 impl Conversion {
+    /// Returns whether the cached object `json` must be converted before it is served. A custom resource that is stored in the served
+    /// version need not, because its cache has applied that version's schema.
+    pub fn changes(&self, json: &[u8]) -> bool {
+        match self {
+            Self::BuiltIn(..) => true,
+            Self::Custom { served, .. } => {
+                scan::find(json, &["apiVersion"]).and_then(scan::text).as_deref() != Some(&served.api_version)
+            }
+        }
+    }
+
     pub fn to_stored(&self, object: &mut Value) {
         match self {
             Self::BuiltIn(funcs, schema) => (funcs.to_stored)(object, schema),

@@ -182,6 +182,41 @@ async fn each_crd_version_serves_only_the_fields_of_its_own_schema() {
 }
 
 #[tokio::test]
+async fn after_a_change_of_the_storage_version_only_objects_of_another_version_are_parsed_for_a_list() {
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    server.post(GADGETS, &gadget("a", json!({"extra": "x"}))).await.expect("created");
+    let mut versions = gadgets()["spec"]["versions"].take();
+    (versions[0]["storage"], versions[1]["storage"]) = (false.into(), true.into());
+    server
+        .merge(&format!("{CRDS}/gadgets.example.com"), &json!({"spec": {"versions": versions}}))
+        .await
+        .expect("changed");
+    // Parsing would replace the escape.
+    let unparsed = r#""color":"\u0072ed""#;
+    let value =
+        r#"{"kind":"Gadget","apiVersion":"example.com/v1beta1","metadata":{"name":"b","namespace":"default"},"spec":{"#;
+    let key = "/registry/example.com/gadgets/default/b".into();
+    let put = Op::Put { key, value: format!("{value}{unparsed}}}}}").into(), lease: 0 };
+    server.store.txn(Txn { then: vec![put], ..Txn::default() }).await.expect("stored");
+
+    let beta = GADGETS.replace("v1", "v1beta1");
+    for path in [format!("{beta}/b"), beta.clone()] {
+        let (_, mut response) = server.http(&format!("GET {path} HTTP/1.0\r\n\r\n")).await;
+        let mut body = String::new();
+        response.read_to_string(&mut body).await.expect("read");
+        assert!(body.contains(unparsed), "{body}");
+    }
+    for (path, version, extra) in
+        [(&*beta, "example.com/v1beta1", Value::Null), (GADGETS, "example.com/v1", "x".into())]
+    {
+        let items = server.get(path).await.expect("listed")["items"].take();
+        assert_eq!([&items[0]["apiVersion"], &items[1]["apiVersion"]], [version; 2]);
+        assert_eq!((&items[0]["spec"]["extra"], &items[1]["spec"]["color"]), (&extra, &json!("red")));
+    }
+}
+
+#[tokio::test]
 async fn changed_crd_schema_prunes_and_defaults_existing_objects_when_they_are_read() {
     let server = start().await;
     let mut crd = define(&server, &gadgets()).await;

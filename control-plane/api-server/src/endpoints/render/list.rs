@@ -40,7 +40,14 @@ struct Form {
 
 impl Form {
     fn item(&self, stored: &[u8]) -> Result<Value, Status> {
-        if let (Shape::Metadata(version), None) = (self.shape, &self.conversion)
+        let conversion = self.conversion_of(stored);
+        let served = |mut object| {
+            if let Some(conversion) = conversion {
+                conversion.to_served(&mut object);
+            }
+            object
+        };
+        if let (Shape::Metadata(version), None) = (self.shape, conversion)
             && let Some(metadata) = scan::find(stored, &["metadata"])
         {
             let object = Value::from_iter([("metadata", codec::decode(metadata)?)]);
@@ -48,14 +55,14 @@ impl Form {
         }
         let stored = codec::decode(stored)?;
         let Shape::Table(version) = self.shape else {
-            let served = self.served(stored);
+            let served = served(stored);
             return Ok(match self.shape {
                 Shape::Metadata(version) => metadata_only(served, version),
                 _ if self.is_custom => served,
                 _ => untyped(served),
             });
         };
-        let served = self.conversion.as_ref().map(|_| self.served(stored.clone()));
+        let served = conversion.map(|_| served(stored.clone()));
         let served = served.as_ref().unwrap_or(&stored);
         let mut row = table::row(&self.columns, [&stored, served], version, self.include, self.now)?;
         if let Some(default) = &self.only_default
@@ -66,11 +73,13 @@ impl Form {
         Ok(row)
     }
 
-    fn served(&self, mut object: Value) -> Value {
-        if let Some(conversion) = &self.conversion {
-            conversion.to_served(&mut object);
-        }
-        object
+    fn conversion_of(&self, stored: &[u8]) -> Option<&Conversion> {
+        self.conversion.as_ref().filter(|conversion| conversion.changes(stored))
+    }
+
+    /// Returns whether the list's item is the cached object itself.
+    fn is_unchanged(&self, stored: &[u8]) -> bool {
+        self.is_custom && matches!(self.shape, Shape::Object) && self.conversion_of(stored).is_none()
     }
 }
 
@@ -158,9 +167,15 @@ impl ListPieces {
                 break;
             };
             read += object.json_len();
-            let item = self.form.item(&object.json())?;
-            let is_first = std::mem::replace(&mut self.is_first, false);
-            self.serializer.item(item, is_first, &mut piece)?;
+            let json = object.json();
+            if !std::mem::replace(&mut self.is_first, false) {
+                piece.extend_from_slice(self.serializer.separator());
+            }
+            if self.serializer == Serializer::Compact && self.form.is_unchanged(&json) {
+                piece.extend_from_slice(&json);
+            } else {
+                self.serializer.item(self.form.item(&json)?, &mut piece)?;
+            }
         }
         if !self.ended && self.objects.peek().is_none() {
             self.ended = true;

@@ -82,19 +82,20 @@ impl Serializer {
         Ok(text)
     }
 
-    /// Serializes one list item, with the separator from the previous item.
-    pub fn item(self, item: Value, is_first: bool, out: &mut Vec<u8>) -> Result<(), Status> {
-        let frame = self.frame();
-        if !is_first {
-            out.extend_from_slice(frame.between.as_bytes());
-        }
+    /// Returns the text between two items of a serialized list.
+    pub fn separator(self) -> &'static [u8] {
+        self.frame().between.as_bytes()
+    }
+
+    /// Serializes one list item.
+    pub fn item(self, item: Value, out: &mut Vec<u8>) -> Result<(), Status> {
         if self == Self::Compact {
             return serde_json::to_writer(out, &item).map_err(Status::internal_error);
         }
         // Written as the only one of a list at the same depth.
         let list = self.document(&json!({"i": [item]}))?;
         let open = self.head(&json!({"i": []}))?.len();
-        let close = list.len().saturating_sub(frame.close.len());
+        let close = list.len().saturating_sub(self.tail().len());
         out.extend_from_slice(list.get(open..close).unwrap_or_default());
         Ok(())
     }
@@ -119,7 +120,10 @@ mod tests {
             let whole = serializer.document(&document(items.clone())).expect("whole");
             let mut pieces = serializer.head(&document(Vec::new())).expect("head");
             for (at, item) in items.iter().enumerate() {
-                serializer.item(item.clone(), at == 0, &mut pieces).expect("item");
+                if at > 0 {
+                    pieces.extend_from_slice(serializer.separator());
+                }
+                serializer.item(item.clone(), &mut pieces).expect("item");
             }
             pieces.extend_from_slice(serializer.tail());
             assert_eq!(String::from_utf8_lossy(&pieces), String::from_utf8_lossy(&whole), "{serializer:?}");

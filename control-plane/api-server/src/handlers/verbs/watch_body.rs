@@ -101,7 +101,7 @@ impl WatchForm {
     }
 
     fn line(&self, event_type: EventType, json: &Bytes, first: bool) -> Bytes {
-        if self.is_plain() {
+        if self.accepted.is_plain() && self.resource.conversion_of(json).is_none() {
             return event_line(event_type, json);
         }
         if self.is_stored_protobuf() {
