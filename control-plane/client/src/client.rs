@@ -1,4 +1,4 @@
-//! Typed calls over a [`Backend`]: the verbs of the API for any `k8s-openapi` type.
+//! Typed calls over a [`Backend`]: the verbs of the API for any [`Kind`].
 //!
 //! Upstream: `staging/src/k8s.io/client-go/gentype`.
 
@@ -8,25 +8,13 @@ use std::sync::Arc;
 use api_machinery::{Status, scan};
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use k8s_openapi::{Metadata, Resource};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::backend::{Backend, Call, User, Verb, WITHOUT_SPEC};
-use crate::read::read;
+use crate::kind::Kind;
 use crate::unknown_fields;
 use crate::writes::Write;
-
-/// Any built-in kind with ordinary metadata.
-pub trait Kind:
-    Resource + Metadata<Ty = ObjectMeta> + Serialize + DeserializeOwned + Clone + Send + Sync + 'static
-{
-}
-impl<K> Kind for K where
-    K: Resource + Metadata<Ty = ObjectMeta> + Serialize + DeserializeOwned + Clone + Send + Sync + 'static
-{
-}
 
 /// A partial update of an object.
 #[derive(Clone, Debug)]
@@ -131,7 +119,9 @@ impl Client {
 
     async fn items<K: Kind>(&self, path: String) -> Result<Vec<K>, Status> {
         let body = self.raw(Verb::Get, path, "application/json", Bytes::new()).await?;
-        read::<Items<K>>(&body).map(|list| list.items).map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
+        let mut items = Vec::new();
+        visit_items(&body, |item| items.push(item))?;
+        Ok(items)
     }
 
     pub async fn create<K: Kind>(&self, namespace: Option<&str>, object: &K) -> Result<K, Status> {
@@ -296,11 +286,6 @@ impl Client {
     }
 }
 
-#[derive(Deserialize)]
-struct Items<K> {
-    items: Vec<K>,
-}
-
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct WithoutSpec<'a, S> {
@@ -315,7 +300,7 @@ fn encode<K: Kind, B: Serialize>(body: &B) -> Result<Bytes, Status> {
 }
 
 fn decode<K: Kind>(body: &[u8]) -> Result<K, Status> {
-    read(body).map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
+    K::from_json(body).map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
 }
 
 fn visit_items<K: Kind>(list: &[u8], mut visitor: impl FnMut(K)) -> Result<(), Status> {

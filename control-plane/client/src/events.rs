@@ -13,7 +13,8 @@ use event_recorder::{EventType, Occurrence, Options, Recorder};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::client::{Client, Kind};
+use crate::client::Client;
+use crate::kind::Kind;
 use sink::ClientSink;
 
 /// Records events in the name of one component. Cheap to clone.

@@ -24,10 +24,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
-use crate::client::Kind;
+use crate::kind::Kind;
 use crate::label_index::Label;
 use crate::panics::Panics;
-use crate::read::read;
 pub use factory::Informers;
 pub use store::PartialMetadata;
 use store::{AnyArc, Entry, Store};
@@ -153,7 +152,7 @@ impl<K: Kind> Informer<K> {
         Self(Arc::new(Shared {
             store: RwLock::default(),
             parsed: Mutex::new(Lru::new(PARSED_BYTES_LIMIT)),
-            parse: |json| read(json).map(Arc::new),
+            parse: |json| K::from_json(json).map(Arc::new),
             handlers: RwLock::new(Handlers {
                 indexes: vec![(BY_OWNER, owners)],
                 summarize: None,

@@ -17,6 +17,7 @@ mod events;
 #[doc(hidden)]
 pub mod fake;
 mod informer;
+mod kind;
 mod label_index;
 mod memoized;
 mod missing;
@@ -33,12 +34,13 @@ mod writes;
 pub use admin_kind::AdminKind;
 pub use backend::{Backend, Call, RawEvent, User, Verb, WITHOUT_SPEC, WatchStream};
 pub use client::{
-    Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict, is_invalid, is_not_found,
+    Client, DeleteOptions, Patch, Propagation, escape, is_already_exists, is_conflict, is_invalid, is_not_found,
 };
 pub use deleted_claim::{ClaimData, FormerVolume, recover_claim};
 pub use event_recorder::EventType;
 pub use events::EventRecorder;
 pub use informer::{Change, Informer, Informers, ObjectKey, PartialMetadata, Summaries, Summary};
+pub use kind::Kind;
 pub use label_index::{Label, LabelIndex, SelectorIndex, label_pairs, shrink};
 pub use memoized::Memoized;
 pub use missing::wait_until_missing;

@@ -48,7 +48,7 @@ fn is_simulated(node: &Node) -> bool {
 }
 
 fn typed<K: Kind>(object: Value) -> Result<K, Status> {
-    serde_json::from_value(object).map_err(Status::internal_error)
+    K::from_json(object.to_string().as_bytes()).map_err(Status::internal_error)
 }
 
 /// Creates an object that has no namespace, unless it exists.

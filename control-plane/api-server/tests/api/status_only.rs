@@ -20,7 +20,7 @@ async fn with_status<K: Kind>(cluster: &Cluster, name: &str, spec: &Value, statu
     let metadata = json!({"name": name, "annotations": {"a": "b"}});
     let mut created = cluster.post(&path, &json!({"metadata": metadata, "spec": spec})).await;
     created["status"] = status.clone();
-    let changed: K = serde_json::from_value(created).expect("an object of the kind");
+    let changed = K::from_json(created.to_string().as_bytes()).expect("an object of the kind");
     let status = serde_json::to_value(&changed).expect("JSON")["status"].take();
     let client = Client::new(cluster.server.backend(), User::api_server());
     if name == "whole" {
@@ -97,7 +97,7 @@ async fn keeps<K: Kind>(cluster: &Cluster, spec: &Value, field: &str) {
     let client = Client::new(cluster.server.backend(), User::api_server());
     let object = |spec: &Value| {
         let object = json!({"metadata": {"name": "a", "namespace": "default"}, "spec": spec});
-        serde_json::from_value::<K>(object).expect("an object of the kind")
+        K::from_json(object.to_string().as_bytes()).expect("an object of the kind")
     };
     let created = client.create(Some("default"), &object(spec)).await;
     let updated = client.update_subresource(&object(&Value::Null), "status").await;

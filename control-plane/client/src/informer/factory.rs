@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::Informer;
 use crate::backend::Backend;
-use crate::client::Kind;
+use crate::kind::Kind;
 use crate::panics::Panics;
 
 const FIX: &str = "it is retried automatically; if this lasts, report the bug with the log";

@@ -16,7 +16,7 @@ use super::factory::{Filter, NAMESPACE};
 use super::store::{AnyArc, Entry};
 use super::{Callback, Change, Informer, ObjectKey, PARSED_ON_DEMAND};
 use crate::backend::{Backend, RawEvent};
-use crate::client::Kind;
+use crate::kind::Kind;
 
 /// The interval at which an informer drops the parsed copies of objects that have not been used. An unused object stays parsed for between
 /// one and two intervals.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::store::{AnyArc, Entry};
 use super::{BY_OWNER, Informer, ObjectKey, PartialMetadata};
-use crate::client::Kind;
+use crate::kind::Kind;
 use crate::label_index::Label;
 
 /// A small summary of an object that an informer keeps. It is computed at each change of the object, before any event handler runs. Each

@@ -224,7 +224,7 @@ impl Cluster {
         let body =
             self.client.raw(Verb::Post, path::<K>(namespace), "application/json", object.to_string().into()).await;
         let body = body.unwrap_or_else(|status| panic!("{} not created: {status}", K::KIND));
-        serde_json::from_slice(&body).expect("an object")
+        K::from_json(&body).expect("an object")
     }
 
     pub async fn merge<K: Kind>(&self, namespace: &str, name: &str, patch: Value) {
@@ -256,7 +256,8 @@ impl Cluster {
     pub async fn list<K: Kind>(&self, namespace: &str) -> Vec<K> {
         let body = self.client.raw(Verb::Get, path::<K>(namespace), "application/json", Bytes::new()).await;
         let list: Value = serde_json::from_slice(&body.expect("a list")).expect("JSON");
-        serde_json::from_value(list["items"].clone()).expect("objects")
+        let items = list["items"].as_array().expect("items").iter();
+        items.map(|item| K::from_json(item.to_string().as_bytes()).expect("an object")).collect()
     }
 
     /// Waits until the object exists and satisfies `holds`, and returns it.
