@@ -28,7 +28,8 @@ compile() {
     # Position-independent code fills the global offset table, of which the static glibc of aarch64 reaches only 4,096 entries.
     # A static binary has a fixed address there anyway. With crt-static, no dependency is also built as a shared library.
     [ "$ARCH" != aarch64 ] || flags+=(-Ctarget-feature=+crt-static -Crelocation-model=static)
-    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
+    # With the commit's date, each commit would compile the C libraries again, and every crate that uses them.
+    SOURCE_DATE_EPOCH=0 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
         TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
         cargo rustc --release --locked --bin xebec --target "$triple" -- -Ctarget-feature=+crt-static
 }
