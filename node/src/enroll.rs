@@ -237,6 +237,11 @@ pub fn enrolled_name(agent_dir: &Path) -> Option<String> {
     Some(Files::at(&agent_dir.join(PKI)).client_certificate().ok()??.node_name())
 }
 
+/// Returns the URLs of the masters that the agent with this directory has learned.
+pub fn known_masters(agent_dir: &Path) -> Vec<String> {
+    known_servers::read(&Files::at(&agent_dir.join(PKI)).servers())
+}
+
 impl Enrolled {
     /// Ensures that there is a serving certificate, since the agent's port needs one even before the cluster has issued it.
     fn ensure_serving(&self) -> Result<(), EnrollError> {

@@ -50,7 +50,7 @@ pub use node_volumes::outside_volumes;
 pub use agent::run;
 pub use enroll::{
     CertificateError, CertificateSummary, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
-    TokenSource, cluster_ca, enroll, enrolled_name, key_hash, pem_der, pem_key_hash, saved_settings,
+    TokenSource, cluster_ca, enroll, enrolled_name, key_hash, known_masters, pem_der, pem_key_hash, saved_settings,
 };
 pub use halt::{halt, has_running_runtime, wipe};
 pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};

@@ -120,9 +120,9 @@ async fn lacks_every_ca(url: &str, trusted: &Path) -> bool {
 /// requests succeed only if the cluster accepts the agent.
 pub fn agent_clients(data_dir: &Path, url: &str) -> Result<Vec<Client>> {
     let identity = data_dir.join("agent/pki/client.pem");
-    let connect = |url| client(url, &data_dir.join(AGENT_CA), &identity, &identity);
-    let known = text_file::read(data_dir.join("agent/pki/servers")).unwrap_or_default();
-    let others = known.lines().filter(|other| *other != url).flat_map(connect);
+    let connect = |url: &str| client(url, &data_dir.join(AGENT_CA), &identity, &identity);
+    let known = node::known_masters(&data_dir.join("agent"));
+    let others = known.iter().map(String::as_str).filter(|other| *other != url).flat_map(connect);
     Ok([connect(url)?].into_iter().chain(others).collect())
 }
 

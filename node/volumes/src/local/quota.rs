@@ -27,9 +27,7 @@ pub(super) struct Quotas {
 impl Quotas {
     /// Returns the project quotas of the disk that holds `directory`, if they are enabled and the tools to set them are installed.
     pub(super) fn of(directory: &Path) -> Option<Quotas> {
-        let all = mounts::below(Path::new("/")).ok()?;
-        let over = all.into_iter().filter(|m| directory.starts_with(&m.point));
-        let disk = over.max_by_key(|mount| mount.point.components().count())?;
+        let disk = mounts::around(directory).ok()??;
         let is_on = disk.options.split(',').any(|o| QUOTA_OPTIONS.contains(&o));
         let has_tools = TOOLS.iter().all(|name| find_program(name).is_some());
         (is_on && has_tools).then_some(Quotas { mounted_at: disk.point, fs_type: disk.fs_type })
