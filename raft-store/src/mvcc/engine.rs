@@ -94,12 +94,20 @@ pub enum Step {
 
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Step, EngineError> + 'a;
 
+/// The number of bytes at the start of a row that hold all of it but the key's value.
+pub const HEAD_BYTES: usize = 64;
+
 /// A consistent read view of a storage engine.
 pub trait Read {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// Calls `visit` for the rows of `family` in `[start, end)`, in key order. An `end` of `None` means no upper bound.
     fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError>;
+
+    /// Returns the row of `key` in [`Family::Current`], or only its first [`HEAD_BYTES`] if those are cheaper to get.
+    fn head(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get(Family::Current, key)
+    }
 }
 
 /// An atomic batch of changes to all column families, which keeps the newest change of each key.
@@ -141,6 +149,13 @@ impl Read for Overlay<'_> {
         match self.writes.family(family).get(key) {
             Some(change) => Ok(change.clone()),
             None => self.base.get(family, key),
+        }
+    }
+
+    fn head(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        match self.writes.family(Family::Current).get(key) {
+            Some(change) => Ok(change.clone()),
+            None => self.base.head(key),
         }
     }
 

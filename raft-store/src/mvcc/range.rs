@@ -219,6 +219,12 @@ pub fn current(view: &dyn Read, key: &[u8]) -> Result<Option<Current>, EngineErr
     raw.map(Current::decode).transpose().map_err(EngineError::damaged(Family::Current))
 }
 
+/// Reads the current state of one key like [`current`], but without its value.
+pub fn head(view: &dyn Read, key: &[u8]) -> Result<Option<Current>, EngineError> {
+    let head = view.head(key)?.map(|raw| Current::decode_head(&raw).map(|(head, _)| head));
+    head.transpose().map_err(EngineError::damaged(Family::Current))
+}
+
 /// The change made at `revision`, if history still holds it.
 pub fn change(view: &dyn Read, revision: Revision) -> Result<Option<Change>, EngineError> {
     let raw = view.get(Family::Rev, &keys::revision_key(revision))?;

@@ -13,13 +13,16 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
-use super::engine::{EngineError, Family, Read, Visit, WriteSet};
+use super::engine::{EngineError, Family, HEAD_BYTES, Read, Visit, WriteSet};
 use crate::limits;
 
 /// What the row cache knows about a key.
 #[derive(Debug)]
 enum Row {
     Is(Bytes),
+    /// The head of a row that is too large to cache. That is enough for the comparisons of transactions, such as the one with which every
+    /// write of a custom resource checks that its CRD is unchanged.
+    Head(Bytes),
     /// The row cache knows that the key does not exist in the store.
     Absent,
     /// The cache knows nothing about this key. The slot exists only to mark the end of a cached range.
@@ -58,12 +61,16 @@ impl Default for Rows {
 
 impl Row {
     fn of(row: Bytes) -> Self {
-        if row.len() <= limits::KNOWN_ROW_BYTES { Row::Is(row) } else { Row::Unknown }
+        if row.len() <= limits::KNOWN_ROW_BYTES {
+            Row::Is(row)
+        } else {
+            Row::Head(Bytes::copy_from_slice(&row[..HEAD_BYTES]))
+        }
     }
 
     fn len(&self) -> usize {
         match self {
-            Row::Is(row) => row.len(),
+            Row::Is(row) | Row::Head(row) => row.len(),
             Row::Absent | Row::Unknown => 0,
         }
     }
@@ -79,17 +86,30 @@ pub fn size(key: &[u8], row: usize) -> usize {
 impl Rows {
     /// Looks up `key` in the cache. Returns `None` on a miss, and `Some(None)` if the key is known not to exist.
     pub fn get(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
-        let below = (Unbounded, Included(key));
-        let (at, slot) = self.slots.range_mut::<[u8], _>(below).next_back()?;
-        if at != key {
-            return slot.joined.then_some(None);
-        }
-        slot.used = true;
-        match &slot.row {
+        match self.find(key)? {
             Row::Is(row) => Some(Some(row.clone())),
+            Row::Absent => Some(None),
+            Row::Head(_) | Row::Unknown => None,
+        }
+    }
+
+    /// Looks up `key` like [`Self::get`], but may return only the head of its row.
+    fn head(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
+        match self.find(key)? {
+            Row::Is(row) | Row::Head(row) => Some(Some(row.clone())),
             Row::Absent => Some(None),
             Row::Unknown => None,
         }
+    }
+
+    fn find(&mut self, key: &[u8]) -> Option<&Row> {
+        let below = (Unbounded, Included(key));
+        let (at, slot) = self.slots.range_mut::<[u8], _>(below).next_back()?;
+        if at != key {
+            return slot.joined.then_some(&Row::Absent);
+        }
+        slot.used = true;
+        Some(&slot.row)
     }
 
     /// Visits the cached rows in `[start, end)` in order; an `end` of `None` means no upper bound. Returns whether it visited all rows of
@@ -115,7 +135,7 @@ impl Rows {
             match &slot.row {
                 Row::Is(row) if !visit(key, row)? => return Ok(false),
                 Row::Is(_) | Row::Absent => {}
-                Row::Unknown => return Ok(false),
+                Row::Head(_) | Row::Unknown => return Ok(false),
             }
             joined = slot.joined;
         }
@@ -276,6 +296,18 @@ impl Read for WithRows<'_> {
         Ok(row)
     }
 
+    fn head(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if let Some(known) = self.rows.lock().head(key) {
+            return Ok(known);
+        }
+        let row = self.get(Family::Current, key)?;
+        // Nothing else would bring back a key that is compared often and never written.
+        if row.is_some() {
+            self.rows.lock().learn(&Bytes::copy_from_slice(key), row.clone());
+        }
+        Ok(row)
+    }
+
     fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         self.base.scan(family, start, end, visit)
     }
@@ -286,8 +318,13 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
+    use super::super::apply::{Effects, Mvcc, Respond};
     use super::super::engine::{MemoryEngine, Step};
+    use super::super::keys::Revision;
+    use super::super::record::Current;
     use super::*;
+    use crate::command::{Command, Outcome};
+    use crate::{Compare, CompareOp, CompareTarget, KeyRange, TxnRequest};
 
     fn rows_between(view: &dyn Read, start: &[u8], end: Option<&[u8]>) -> Vec<(Bytes, Bytes)> {
         let mut rows = Vec::new();
@@ -325,6 +362,9 @@ mod tests {
                 }
                 1 => {
                     let found = engine.get(Family::Current, &start).unwrap();
+                    let head_of = |row: &Option<Bytes>| row.as_ref().map(|row| row.slice(..row.len().min(HEAD_BYTES)));
+                    let is_right = rows.head(&start).is_none_or(|head| head_of(&head) == head_of(&found));
+                    assert!(is_right, "seed {seed} round {round}: {start:?}");
                     match rows.get(&start) {
                         Some(row) => {
                             known += 1;
@@ -375,6 +415,30 @@ mod tests {
         for seed in 0..3 {
             agrees(seed, 12, limits::KNOWN_ROW_BYTES);
         }
+    }
+
+    #[test]
+    fn transactions_compare_the_revision_of_a_large_key_without_reading_it_again() {
+        let (key, value) = (Bytes::from_static(b"large"), Bytes::from(vec![b'v'; limits::KNOWN_ROW_BYTES]));
+        let (mut engine, mut writes) = (MemoryEngine::default(), WriteSet::default());
+        let modified = Revision { main: i64::MAX, sub: u32::MAX };
+        let longest =
+            Current { create_revision: i64::MAX, modified, version: i64::MAX, lease: -1, value: value.clone() };
+        writes.put(Family::Current, key.clone(), longest.encode());
+        engine.commit(&mut writes);
+        let rows = Arc::default();
+        let holds = |engine: &MemoryEngine, target| {
+            let compare = vec![Compare { range: KeyRange::single(key.clone()), op: CompareOp::Equal, target }];
+            let command = Command::Txn(TxnRequest { compare, ..Default::default() });
+            let (base, mut writes, mut effects) =
+                (WithRows::new(engine, &rows), WriteSet::default(), Effects::default());
+            let outcome = Mvcc::default().apply(&base, &mut writes, &mut effects, 1, command, Respond::Wanted);
+            matches!(outcome, Ok(Ok(Outcome::Txn(response))) if response.succeeded)
+        };
+        assert!(holds(&engine, CompareTarget::ModRevision(i64::MAX)));
+        assert!(holds(&engine, CompareTarget::Value(value)));
+        // The empty engine cannot have given this.
+        assert!(holds(&MemoryEngine::default(), CompareTarget::ModRevision(i64::MAX)));
     }
 
     #[test]

@@ -277,7 +277,10 @@ impl Path {
 
 fn holds(view: &dyn Read, compare: &Compare, left: &mut ReadBudget) -> Result<bool, EngineError> {
     if compare.range.end == RangeEnd::Single {
-        let current = range::current(view, &compare.range.key)?;
+        let current = match compare.target {
+            CompareTarget::Value(_) => range::current(view, &compare.range.key)?,
+            _ => range::head(view, &compare.range.key)?,
+        };
         return Ok(holds_for(compare, current.as_ref()));
     }
     let (start, end) = range::bounds(&compare.range);
