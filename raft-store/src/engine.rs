@@ -246,7 +246,11 @@ impl Engine {
     /// If it `uses_references`, each large value is stored only once: the row in the column family `current` holds a reference to the value
     /// in `rev` instead of a copy. The data directory's format must support that.
     pub fn commit_applied(&self, writes: &WriteSet, uses_references: bool, stall: Stall) -> Result<bool, EngineError> {
-        let mut batch = WriteBatch::default();
+        // A batch that grows copies all its values each time. A row's header and that of the batch are shorter than this.
+        const HEADER_BYTES: usize = 16;
+        let rows = Family::ALL.into_iter().flat_map(|family| writes.family(family));
+        let bytes = rows.map(|(key, change)| HEADER_BYTES + key.len() + change.as_ref().map_or(0, Bytes::len));
+        let mut batch = WriteBatch::with_capacity_bytes(HEADER_BYTES + bytes.sum::<usize>());
         for family in Family::ALL {
             let handle = self.family(family);
             for (key, change) in writes.family(family) {
