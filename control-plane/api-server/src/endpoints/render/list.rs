@@ -39,32 +39,52 @@ struct Form {
 }
 
 impl Form {
-    fn item(&self, stored: &[u8]) -> Result<Value, Status> {
-        let conversion = self.conversion_of(stored);
+    /// Appends the list's item for a stored object.
+    fn write(&self, serializer: Serializer, stored: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
+        let conversion = self.conversion.as_ref().filter(|conversion| conversion.changes(stored));
+        if serializer != Serializer::Compact || conversion.is_some() {
+            return serializer.item(self.item(stored, conversion)?, out);
+        }
+        // What the item shares with the stored object is copied as text, because parsing it would take most of the time.
+        match (self.shape, self.include) {
+            (Shape::Object, _) if self.is_custom => out.extend_from_slice(stored),
+            (Shape::Metadata(version), _) => write_metadata_only(stored, version, out),
+            (Shape::Table(version), IncludeObject::Metadata) => {
+                // Only a CRD's columns can show the managed fields.
+                let lean = if self.is_custom { None } else { scan::take_managed_fields(stored) };
+                let object = codec::decode(lean.as_ref().map_or(stored, |(_, rest)| rest))?;
+                serializer.item(self.row([&object, &object], version, IncludeObject::None)?, out)?;
+                // The row's last field is its object.
+                out.truncate(out.len() - "null}".len());
+                write_metadata_only(stored, version, out);
+                out.push(b'}');
+            }
+            _ => serializer.item(self.item(stored, None)?, out)?,
+        }
+        Ok(())
+    }
+
+    fn item(&self, stored: &[u8], conversion: Option<&Conversion>) -> Result<Value, Status> {
         let served = |mut object| {
             if let Some(conversion) = conversion {
                 conversion.to_served(&mut object);
             }
             object
         };
-        if let (Shape::Metadata(version), None) = (self.shape, conversion)
-            && let Some(metadata) = scan::find(stored, &["metadata"])
-        {
-            let object = Value::from_iter([("metadata", codec::decode(metadata)?)]);
-            return Ok(metadata_only(object, version));
-        }
         let stored = codec::decode(stored)?;
-        let Shape::Table(version) = self.shape else {
-            let served = served(stored);
-            return Ok(match self.shape {
-                Shape::Metadata(version) => metadata_only(served, version),
-                _ if self.is_custom => served,
-                _ => untyped(served),
-            });
-        };
-        let served = conversion.map(|_| served(stored.clone()));
-        let served = served.as_ref().unwrap_or(&stored);
-        let mut row = table::row(&self.columns, [&stored, served], version, self.include, self.now)?;
+        Ok(match self.shape {
+            Shape::Table(version) => {
+                let served = conversion.map(|_| served(stored.clone()));
+                self.row([&stored, served.as_ref().unwrap_or(&stored)], version, self.include)?
+            }
+            Shape::Metadata(version) => metadata_only(served(stored), version),
+            _ if self.is_custom => served(stored),
+            _ => untyped(served(stored)),
+        })
+    }
+
+    fn row(&self, [stored, served]: [&Value; 2], version: &str, include: IncludeObject) -> Result<Value, Status> {
+        let mut row = table::row(&self.columns, [stored, served], version, include, self.now)?;
         if let Some(default) = &self.only_default
             && default != stored.name()
         {
@@ -72,14 +92,14 @@ impl Form {
         }
         Ok(row)
     }
+}
 
-    fn conversion_of(&self, stored: &[u8]) -> Option<&Conversion> {
-        self.conversion.as_ref().filter(|conversion| conversion.changes(stored))
-    }
-
-    /// Returns whether the list's item is the cached object itself.
-    fn is_unchanged(&self, stored: &[u8]) -> bool {
-        self.is_custom && matches!(self.shape, Shape::Object) && self.conversion_of(stored).is_none()
+/// Appends the compact JSON of what [`metadata_only`] returns for a stored object.
+fn write_metadata_only(stored: &[u8], version: &str, out: &mut Vec<u8>) {
+    let metadata = scan::find(stored, &["metadata"]).unwrap_or(b"{}");
+    let head = br#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
+    for part in [&head[..], version.as_bytes(), br#"","metadata":"#, metadata, b"}"] {
+        out.extend_from_slice(part);
     }
 }
 
@@ -171,11 +191,7 @@ impl ListPieces {
             if !std::mem::replace(&mut self.is_first, false) {
                 piece.extend_from_slice(self.serializer.separator());
             }
-            if self.serializer == Serializer::Compact && self.form.is_unchanged(&json) {
-                piece.extend_from_slice(&json);
-            } else {
-                self.serializer.item(self.form.item(&json)?, &mut piece)?;
-            }
+            self.form.write(self.serializer, &json, &mut piece)?;
         }
         if !self.ended && self.objects.peek().is_none() {
             self.ended = true;
