@@ -46,6 +46,12 @@ pub(crate) fn compress(response: &mut Response) {
     mark_as_gzip(response);
 }
 
+/// Compresses a whole body, for a caller that sends it many times. Its responses need [`mark_as_gzip`].
+pub(crate) fn compress_whole(body: Vec<u8>) -> std::io::Result<Vec<u8>> {
+    let pieces: Result<Vec<_>, _> = Gzip::new(Box::new(std::iter::once(Ok(body.into())))).collect();
+    Ok(pieces?.concat())
+}
+
 /// Compresses a streamed response chunk by chunk. Any other response stays as it is.
 pub(crate) fn compress_stream(response: &mut Response) {
     let chunks = match std::mem::take(&mut response.body) {
@@ -66,7 +72,7 @@ pub(crate) fn compress_stream(response: &mut Response) {
     mark_as_gzip(response);
 }
 
-fn mark_as_gzip(response: &mut Response) {
+pub(crate) fn mark_as_gzip(response: &mut Response) {
     response.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response.headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
 }

@@ -69,22 +69,13 @@ impl RegistrySnapshot {
         self.get(group, version, plural)
     }
 
-    /// Returns the cached document `name`, such as a discovery or OpenAPI document, building it with `make` on first use.
+    /// Returns the cached document `name`, such as a discovery or OpenAPI document, building it with `make` on first use. `state` identifies
+    /// its inputs other than this snapshot, and the document is rebuilt whenever `state` changes.
     ///
     /// # Errors
     ///
     /// Returns the error of `make`.
-    pub fn document<E>(&self, name: &str, make: impl FnOnce(&Self) -> Result<Vec<u8>, E>) -> Result<Document, E> {
-        self.document_at(0, name, make)
-    }
-
-    /// Returns the cached document `name`, for a document that depends on more than this snapshot of the served resources. `state`
-    /// identifies the other inputs, and the document is rebuilt with `make` whenever `state` changes.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error of `make`.
-    pub fn document_at<E>(
+    pub fn document<E>(
         &self,
         state: u64,
         name: &str,

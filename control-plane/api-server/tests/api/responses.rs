@@ -81,6 +81,39 @@ async fn a_large_list_has_the_same_items_as_many_small_pages() {
 }
 
 #[tokio::test]
+async fn compact_tables_and_lists_of_metadata_equal_the_indented_ones() {
+    let server = start().await;
+    let metadata = json!({"name": "m", "annotations": {"a": "null} \"ü\" <\n"}});
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"metadata": "{}"}});
+    server.post(MAPS, &map).await.expect("create");
+    for shape in ["Table", "PartialObjectMetadataList"] {
+        for version in ["v1", "v1beta1"] {
+            let headers = format!("accept: application/json;as={shape};g=meta.k8s.io;v={version}\r\n");
+            let get = async |query: &str| {
+                let (head, content) = content(&server, &format!("{MAPS}?{query}"), &headers).await;
+                Value::from(items(&head, &content).1).to_string()
+            };
+            let compact = get("pretty=false").await;
+            assert!(compact.contains(r#""fieldsV1":{"#), "{compact}");
+            assert_eq!(compact, get("pretty=true").await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn openapi_documents_are_compressed_in_advance_for_clients_that_accept_gzip() {
+    let server = start().await;
+    for path in ["/openapi/v2", "/openapi/v3/api/v1"] {
+        let (head, packed) = content(&server, path, "accept-encoding: gzip\r\n").await;
+        assert!(head.contains("content-encoding: gzip") && head.contains("content-length"), "{head}");
+        let mut unpacked = Vec::new();
+        GzDecoder::new(packed.as_slice()).read_to_end(&mut unpacked).expect("gzip");
+        let (head, plain) = content(&server, path, "").await;
+        assert!(!head.contains("content-encoding") && unpacked == plain, "{path}: {head}");
+    }
+}
+
+#[tokio::test]
 async fn an_oversized_request_gets_an_error_and_the_client_can_continue() {
     let server = start().await;
     let address = server.api.address().expect("listens");

@@ -59,7 +59,7 @@ fn document(cx: &Context, document: Option<impl Serialize>) -> Result<Response, 
 /// Serves the aggregated discovery document, with an ETag so that clients can cache it.
 fn aggregated(core: &Core, cx: &Context, path: &str) -> Result<Response, Status> {
     let (state, served) = (core.aggregator.state(), core.registry.snapshot());
-    let document = served.document_at(state, path, |served| {
+    let document = served.document(state, path, |served| {
         let mut document = value(match path {
             "/api" => aggregated_api(&served.table),
             _ => aggregated_apis(&served.table),

@@ -13,7 +13,7 @@ use serde_json::Value;
 use structural::Crd;
 
 use crate::endpoints::body::ResponseBody;
-use crate::endpoints::{Context, JSON, Response};
+use crate::endpoints::{Context, JSON, Response, compression};
 use crate::handlers::Core;
 use crate::registry::crd::CrdInfo;
 use crate::registry::snapshot::RegistrySnapshot;
@@ -36,22 +36,21 @@ pub(super) fn v2(core: &Core, cx: &Context, _rest: &str) -> Result<Response, Sta
     } else {
         ("/openapi/v2", JSON)
     };
-    let document = served.document_at(core.aggregator.state(), name, |served| {
+    let (mut response, hash) = cached(cx, &served, core.aggregator.state(), name, content_type, |served| {
         let mut more = custom_parts(served);
         core.aggregator.add_v2(&mut more);
         if as_protobuf {
-            return Ok::<_, Status>(openapi_v2_protobuf(&served.table, &more));
+            return Ok(openapi_v2_protobuf(&served.table, &more));
         }
         let mut document = Vec::new();
         openapi_v2(&served.table, &more, &mut document).map_err(Status::internal_error)?;
         Ok(document)
     })?;
-    let body = ResponseBody::Bytes(document.body);
-    let mut response = Response::new(StatusCode::OK, content_type, body);
-    let tag = format!("\"{}\"", hex::encode_upper(document.hash));
-    if let Some(unchanged) = tagged(cx, &mut response, &tag) {
-        return Ok(unchanged);
+    let tag = format!("\"{}\"", hex::encode_upper(hash));
+    if is_known(cx, &tag) {
+        return Ok(unchanged());
     }
+    set_tag(&mut response, &tag);
     Ok(response)
 }
 
@@ -59,7 +58,7 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
     let served = core.registry.snapshot();
     let table = &served.table;
     if rest.is_empty() {
-        let index = served.document_at(core.aggregator.state(), "/openapi/v3", |served| {
+        let index = served.document(core.aggregator.state(), "/openapi/v3", |served| {
             let mut index = openapi_v3_index(&served.table);
             core.aggregator.add_v3_paths(&mut index);
             Ok::<_, Status>(index.to_string().into_bytes())
@@ -73,11 +72,11 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
     let Some(hash) = openapi_v3_hash(table, rest) else {
         return Ok(Response::text(StatusCode::NOT_FOUND, ""));
     };
-    let mut response = Response::json(StatusCode::OK, bytes::Bytes::new());
-    if let Some(unchanged) = tagged(cx, &mut response, &format!("\"{hash}\"")) {
-        return Ok(unchanged);
+    let tag = format!("\"{hash}\"");
+    if is_known(cx, &tag) {
+        return Ok(unchanged());
     }
-    let document = served.document(&format!("/openapi/v3/{rest}"), |served| {
+    let (mut response, _) = cached(cx, &served, 0, &format!("/openapi/v3/{rest}"), JSON, |served| {
         let mut document = Vec::new();
         let written = match custom_version(served, rest, &mut document) {
             Some(written) => written.map(|()| true),
@@ -85,12 +84,36 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
         };
         if written.map_err(Status::internal_error)? { Ok(document) } else { Err(Status::no_such_path()) }
     })?;
-    response.body = ResponseBody::Bytes(document.body);
+    set_tag(&mut response, &tag);
     if query_pairs(&cx.raw_query).any(|(key, value)| key == "hash" && value == hash) {
         response.headers.insert(CACHE_CONTROL, FOREVER);
         response.headers.insert(EXPIRES, FAR_FUTURE);
     }
     Ok(response)
+}
+
+/// Returns a response with the cached document `name`, and the hash of its body. For clients that accept gzip, as kubectl and client-go
+/// do, only the compressed document is kept: compressing it again for each request would cost more than all the rest.
+fn cached(
+    cx: &Context,
+    served: &RegistrySnapshot,
+    state: u64,
+    name: &str,
+    content_type: HeaderValue,
+    make: impl FnOnce(&RegistrySnapshot) -> Result<Vec<u8>, Status>,
+) -> Result<(Response, [u8; 32]), Status> {
+    let is_gzip = compression::is_accepted(&cx.headers, cx.features);
+    let document = if is_gzip {
+        let compressed = |served: &_| compression::compress_whole(make(served)?).map_err(Status::internal_error);
+        served.document(state, &format!("{name} gzip"), compressed)?
+    } else {
+        served.document(state, name, make)?
+    };
+    let mut response = Response::new(StatusCode::OK, content_type, ResponseBody::Bytes(document.body));
+    if is_gzip {
+        compression::mark_as_gzip(&mut response);
+    }
+    Ok((response, document.hash))
 }
 
 /// Writes the OpenAPI v3 document for the custom resources of the group and version that `path` names. Returns `None` if `path` is not that
@@ -123,11 +146,17 @@ fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
     parts
 }
 
-/// Sets the response's ETag, and returns a 304 response if the client already has that version.
-fn tagged(cx: &Context, response: &mut Response, tag: &str) -> Option<Response> {
+/// Returns whether the client already has the version of a document with the ETag `tag`.
+fn is_known(cx: &Context, tag: &str) -> bool {
+    cx.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes())
+}
+
+fn unchanged() -> Response {
+    Response::new(StatusCode::NOT_MODIFIED, JSON, ResponseBody::Bytes(bytes::Bytes::new()))
+}
+
+fn set_tag(response: &mut Response, tag: &str) {
     if let Ok(value) = HeaderValue::from_str(tag) {
         response.headers.insert(ETAG, value);
     }
-    let known = cx.headers.get(IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == tag.as_bytes());
-    known.then(|| Response::new(StatusCode::NOT_MODIFIED, JSON, ResponseBody::Bytes(bytes::Bytes::new())))
 }
