@@ -23,12 +23,15 @@ static FULL: LazyLock<watch::Sender<Vec<String>>> = LazyLock::new(watch::Sender:
 
 /// Accepts the next connection, which ends 150 s after an idle peer has vanished. A peer that only pauses its reading keeps it.
 ///
+/// As in Go, small writes are sent at once. Otherwise the second of two would wait 40 ms for the peer's delayed acknowledgement.
+///
 /// # Errors
 ///
 /// Returns the errors of [`TcpListener::accept`].
 pub async fn tcp(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, peer) = listener.accept().await?;
     keep_alive(&stream)?;
+    stream.set_nodelay(true)?;
     Ok((stream, peer))
 }
 
@@ -105,6 +108,13 @@ mod tests {
                 return error;
             }
         }
+    }
+
+    #[tokio::test]
+    async fn accepted_connection_sends_small_writes_at_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        assert!(tcp(&listener).await.unwrap().0.nodelay().unwrap());
     }
 
     #[tokio::test(start_paused = true)]

@@ -171,8 +171,6 @@ fn is_passing(error: &io::Error) -> bool {
 }
 
 pub(crate) async fn serve_one(stream: TcpStream, service: Arc<Service>) {
-    // A connection without it only responds later.
-    let _ = stream.set_nodelay(true);
     let Some(acceptor) = service.acceptor.clone() else {
         return exchange(stream, service, None).await;
     };

@@ -182,7 +182,6 @@ impl PeerListener for Accepting {
             tokio::select! {
                 stream = net_util::accept::tcp_with_user_timeout(&self.listener, limits::PEER_SILENCE) => {
                     let (stream, _) = stream?;
-                    stream.set_nodelay(true)?;
                     let Some(tls) = self.tls.clone() else {
                         return Ok(Box::new(stream));
                     };

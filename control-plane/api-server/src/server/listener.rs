@@ -124,8 +124,6 @@ async fn connection(
     core: Arc<Core>,
     stop: CancellationToken,
 ) {
-    // Responses are small and written at once; waiting for more would only delay them.
-    let _ = stream.set_nodelay(true);
     let stream = CutOffStalled::new(stream, caller.lasting.clone());
     let caller = |peer| Caller { peer, ..caller };
     let Some(acceptor) = acceptor else {

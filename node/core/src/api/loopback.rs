@@ -70,7 +70,6 @@ async fn serve(address: SocketAddr, servers: Servers, stop: CancellationToken) -
 async fn forward(client: TcpStream, servers: Servers) -> io::Result<()> {
     let mut switches = servers.switches();
     let (server, upstream) = first_to_connect(servers.in_failover_order(), open).await?;
-    client.set_nodelay(true)?;
     upstream.set_nodelay(true)?;
     let abandoned = async {
         while switches.changed().await.is_ok() {

@@ -70,7 +70,7 @@ async fn open((port, target): Route) -> Result<Relay, ListenError> {
 async fn relay(client: TcpStream, target: SocketAddr) {
     match net_util::connect::tcp(&target.ip().to_string(), target.port()).await {
         Ok(service) => {
-            let _ = (client.set_nodelay(true), service.set_nodelay(true));
+            let _ = service.set_nodelay(true);
             net_util::relay::join(client, service).await;
         }
         Err(error) => tracing::debug!(%error, %target, "failed to relay a connection to a NodePort"),
