@@ -21,6 +21,8 @@ export LC_ALL=C TZ=UTC SOURCE_DATE_EPOCH
 fail() { echo "error: $*" >&2; exit 1; }
 # compile [FLAG]...: builds $compiled, statically linked and without this machine's paths in it.
 compile() {
+    [ "$ARCH" != x86_64 ] || printf '%s\n' 'glibc 2.36' "$(getconf GNU_LIBC_VERSION)" | sort --check=quiet --version-sort ||
+        fail "a binary with a glibc before 2.36 cannot read its packed relocations: build on Debian 12 or later, or give BINARY=FILE"
     local home=${CARGO_HOME:-$HOME/.cargo}
     local flags=("--remap-path-prefix=$home=/cargo" "--remap-path-prefix=$CARGO_TARGET_DIR=/target" "$@")
     # Otherwise the crate getrandom looks for the system call by dlsym, which finds nothing in a static binary, and needs /dev/random.
@@ -28,6 +30,9 @@ compile() {
     # Position-independent code fills the global offset table, of which the static glibc of aarch64 reaches only 4,096 entries.
     # A static binary has a fixed address there anyway. With crt-static, no dependency is also built as a shared library.
     [ "$ARCH" != aarch64 ] || flags+=(-Ctarget-feature=+crt-static -Crelocation-model=static)
+    # With full RELRO, rustc calls every function of another crate through that table. The linker's `-z now` gives the same protection.
+    # Packed relocations take 5 MB less.
+    [ "$ARCH" != x86_64 ] || flags+=(-Crelro-level=partial "-Clink-arg=-Wl,-z,now,-z,pack-relative-relocs")
     # With the commit's date, each commit would compile the C libraries again, and every crate that uses them.
     SOURCE_DATE_EPOCH=0 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
         TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
