@@ -1,6 +1,7 @@
 """One master without a node, and its clients: HTTPS, kubectl and helm."""
 
 import base64
+import gzip
 import json
 import re
 import ssl
@@ -43,9 +44,11 @@ class Client(Api):
         self.connection = self.connect()
 
     def call(self, method: str, path: str, body: Json, headers: Mapping[str, str]) -> bytes:
-        """As `send`, with further headers."""
-        response = self.request(method, path, body, headers)
+        """As `send`, with further headers. Like every client in Go, it accepts gzip."""
+        response = self.request(method, path, body, {"Accept-Encoding": "gzip", **headers})
         content: bytes = response.read()
+        if response.getheader("Content-Encoding") == "gzip":
+            content = gzip.decompress(content)
         if response.status >= 300:
             raise OSError(f"{method} {path}: {content.decode(errors='replace')}")
         return content

@@ -86,7 +86,7 @@ def discovery(trial: Trial[ControlPlane]) -> None:
     expect("the kind is described", last in document, True)
 
     def read_v3() -> list[bytes]:
-        return [plane.api.send("GET", item["serverRelativeURL"]) for item in plane.api.json("GET", "/openapi/v3")["paths"].values()]
+        return [plane.api.call("GET", item["serverRelativeURL"], None, {}) for item in plane.api.json("GET", "/openapi/v3")["paths"].values()]
 
     read_v3()
     expect("the kind is described", any(last in part for part in trial.read("all of OpenAPI v3, again", read_v3)), True)
