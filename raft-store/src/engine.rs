@@ -30,6 +30,7 @@ use self_cell::self_cell;
 use crate::damage::Damage;
 use crate::limits;
 use crate::mvcc::engine::{EngineError, Family, Read, Step, Visit, WriteSet};
+use crate::mvcc::reference::Reference;
 use crate::planted::{Bug, planted};
 pub use files::copy_database;
 use files::{failed, has_rows};
@@ -417,8 +418,8 @@ fn get(engine: &Engine, options: &ReadOptions, family: Family, key: &[u8]) -> Re
     Ok(Some(resolved.map_or_else(|| Bytes::copy_from_slice(&stored), Bytes::from)))
 }
 
-/// Visits the rows of a key range. A row that holds a reference to a large value is visited with that value. `options` may be called more
-/// than once, and must return read options for the same snapshot each time.
+/// Visits the rows of a key range. A row that holds a reference to a large value is visited with that value, until `visit` returns
+/// [`Step::NextHead`]. `options` may be called more than once, and must return read options for the same snapshot each time.
 fn scan(
     engine: &Engine,
     options: impl Fn() -> ReadOptions,
@@ -431,9 +432,15 @@ fn scan(
         return scan_stored(engine, options(), family, start, end, visit);
     }
     let for_values = options();
+    let mut wants_value = true;
     scan_stored(engine, options(), family, start, end, &mut |key, stored| {
-        let resolved = engine.resolve(&for_values, stored)?;
-        visit(key, resolved.as_deref().unwrap_or(stored))
+        let step = if wants_value {
+            visit(key, engine.resolve(&for_values, stored)?.as_deref().unwrap_or(stored))?
+        } else {
+            visit(key, Reference::decode(stored).map_or(stored, |reference| reference.head))?
+        };
+        wants_value &= step != Step::NextHead;
+        Ok(step)
     })
 }
 
@@ -457,7 +464,7 @@ fn scan_stored(
     rows.seek(start);
     while let Some((key, value)) = rows.item() {
         match visit(key, value).map_err(|error| engine.note(error))? {
-            Step::Next => rows.next(),
+            Step::Next | Step::NextHead => rows.next(),
             Step::Seek(to) => rows.seek(to),
             Step::Stop => return Ok(()),
         }

@@ -68,7 +68,9 @@ mod tests {
     use crate::mvcc::compact::{self, Cleaned};
     use crate::mvcc::engine::{MemoryEngine, Read, Visit};
     use crate::mvcc::keys::{self, Revision};
-    use crate::{DeleteRangeRequest, KeyRange, PutRequest};
+    use crate::mvcc::range;
+    use crate::mvcc::read_budget::ReadBudget;
+    use crate::{DeleteRangeRequest, KeyRange, PutRequest, RangeRequest};
 
     const LARGE: usize = limits::BLOB_BYTES as usize;
 
@@ -168,6 +170,33 @@ mod tests {
             assert!(engine.get(Family::Current, b"a").is_err());
             assert!(engine.damage().is_some());
             assert!(engine.expand_references().is_err());
+        }
+    }
+
+    #[test]
+    fn range_reads_no_large_value_that_it_only_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), 1 << 20).unwrap();
+        let mut writes = apply(&engine, &["a", "b", "c", "a"].map(|key| put(key, vec![1; LARGE])));
+        engine.commit_applied(&writes, true, crate::engine::Stall::Wait).unwrap();
+        // Whoever reads the value of `c` now fails.
+        writes.clear();
+        writes.delete(Family::Rev, keys::revision_key(Revision { main: 4, sub: 0 }).to_vec());
+        engine.commit(&writes).unwrap();
+        let horizon = Mvcc::load(&engine).unwrap().horizon;
+        for revision in [0, 4] {
+            let all = RangeRequest { range: KeyRange::span("a", "z"), revision, ..RangeRequest::default() };
+            for (request, lengths) in [
+                (RangeRequest { limit: 1, ..all.clone() }, &[LARGE][..]),
+                (RangeRequest { keys_only: true, ..all.clone() }, &[0; 3]),
+                (RangeRequest { count_only: true, ..all.clone() }, &[]),
+            ] {
+                let found = range::range(&engine, horizon, &request).unwrap();
+                assert_eq!(found.count, 3);
+                assert!(range::measure(&engine, horizon, &request, &mut ReadBudget::of_write()).is_err());
+                assert_eq!(found.kvs.iter().map(|kv| kv.value.len()).collect::<Vec<_>>(), lengths);
+            }
+            assert!(range::range(&engine, horizon, &all).is_err());
         }
     }
 

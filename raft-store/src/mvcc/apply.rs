@@ -241,8 +241,7 @@ fn check_fence(view: &dyn Read, term: u64, fence: Option<&Fence>) -> Result<(), 
         None => true,
         Some(FenceKind::Term(wanted)) => *wanted == term,
         Some(FenceKind::Key { key, create_revision }) => {
-            let current = range::current(view, key)?;
-            current.is_some_and(|current| current.create_revision == *create_revision)
+            range::head(view, key)?.is_some_and(|head| head.create_revision == *create_revision)
         }
     };
     if holds || planted(Bug::SkipFence) { Ok(()) } else { Err(Error::Fenced.into()) }

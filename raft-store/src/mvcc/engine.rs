@@ -87,6 +87,8 @@ impl EngineError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Next,
+    /// Continues like `Next`, but the scan's later rows of [`Family::Current`] may lack their values. That spares the reading of large ones.
+    NextHead,
     /// Makes a scan continue at the first row whose key is equal to or greater than the given key.
     Seek(Vec<u8>),
     Stop,
@@ -189,7 +191,7 @@ impl Overlay<'_> {
         let mut stopped = false;
         let mut emit = |key: &[u8], value: &[u8]| -> Result<bool, EngineError> {
             match visit(key, value)? {
-                Step::Next => Ok(true),
+                Step::Next | Step::NextHead => Ok(true),
                 Step::Seek(to) => {
                     seek = Some(to);
                     Ok(false)
@@ -265,9 +267,13 @@ impl Read for MemoryEngine {
         let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
         'seek: while end.is_none_or(|end| from.as_slice() < end) {
             let rows = &self.families[family as usize];
-            for (key, value) in rows.range::<[u8], _>((Bound::Included(from.as_slice()), upper)) {
-                match visit(key, value)? {
+            let mut is_head = false;
+            for (key, row) in rows.range::<[u8], _>((Bound::Included(from.as_slice()), upper)) {
+                // Every value is left out that may be, so that tests notice a visitor that needs one.
+                let head = is_head.then(|| super::record::Current::decode_head(row).expect("a row of current"));
+                match visit(key, head.map_or(&row[..], |(_, value_at)| &row[..value_at]))? {
                     Step::Next => {}
+                    Step::NextHead => is_head = true,
                     Step::Seek(to) => {
                         from = to;
                         continue 'seek;

@@ -37,7 +37,8 @@ pub enum Past<'a> {
     Before(Revision),
 }
 
-pub type VisitPast<'a> = dyn FnMut(&[u8], Past<'_>) -> Result<(), EngineError> + 'a;
+/// A visitor of past states. It returns [`Step::Next`] or [`Step::NextHead`], and cannot end the scan.
+pub type VisitPast<'a> = dyn FnMut(&[u8], Past<'_>) -> Result<Step, EngineError> + 'a;
 
 /// Visits the keys in `[start, end)` that existed at `revision`, in order. An `end` of `None` means no upper bound.
 pub fn scan(
@@ -56,22 +57,36 @@ pub fn scan(
         marks.push(mark);
         true
     };
+    let mut step = Step::Next;
     each_key(view, start, end, nearest, &mut |key, row, marks| {
-        let mark = marks.first().map(|mark| mark.at);
-        if let Some(row) = row {
-            let (now, _) = Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
-            if now.modified.main <= revision {
-                return visit(key, Past::Still(row));
-            }
-            if now.create_revision <= revision {
-                return visit(key, Past::Before(mark.unwrap_or(now.modified)));
-            }
+        if let Some(past) = past_of(view, row, marks.first().map(|mark| mark.at), revision)? {
+            step = visit(key, past)?;
         }
-        match mark {
-            Some(mark) if lived(view, mark, revision)? => visit(key, Past::Before(mark)),
-            _ => Ok(()),
-        }
+        Ok(step.clone())
     })
+}
+
+/// Returns the state at `revision` of a key with this `row` in the column family `current` and this nearest `mark` above that revision.
+/// Returns `None` if the key did not exist then.
+fn past_of<'a>(
+    view: &dyn Read,
+    row: Option<&'a [u8]>,
+    mark: Option<Revision>,
+    revision: i64,
+) -> Result<Option<Past<'a>>, EngineError> {
+    if let Some(row) = row {
+        let (now, _) = Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
+        if now.modified.main <= revision {
+            return Ok(Some(Past::Still(row)));
+        }
+        if now.create_revision <= revision {
+            return Ok(Some(Past::Before(mark.unwrap_or(now.modified))));
+        }
+    }
+    match mark {
+        Some(mark) if lived(view, mark, revision)? => Ok(Some(Past::Before(mark))),
+        _ => Ok(None),
+    }
 }
 
 /// Returns whether the key that was changed at `later` already existed at the earlier `revision`. If the key was deleted and created again,
@@ -121,12 +136,12 @@ pub fn changes(
             while let Some(at) = next {
                 let change = held(view, at)?;
                 if !visit(at, &change)? {
-                    return Ok(());
+                    return Ok(Step::Next);
                 }
                 next = change.previous;
             }
         }
-        Ok(())
+        Ok(Step::Next)
     })
 }
 
@@ -142,8 +157,9 @@ struct Mark {
     deleted: bool,
 }
 
-/// A callback that receives a key, its row in the column family `current` if it has one, and its retained `Mark`s, newest first.
-type VisitKey<'a> = dyn FnMut(&[u8], Option<&[u8]>, &[Mark]) -> Result<(), EngineError> + 'a;
+/// A callback that receives a key, its row in the column family `current` if it has one, and its retained `Mark`s, newest first. It
+/// returns [`Step::Next`] or [`Step::NextHead`].
+type VisitKey<'a> = dyn FnMut(&[u8], Option<&[u8]>, &[Mark]) -> Result<Step, EngineError> + 'a;
 
 /// Scans the keys in `[start, end)` in order, together with their `Mark`s. A mark records one version or one deletion of a key.
 ///
@@ -172,8 +188,7 @@ fn each_key(
             }
             let here = marked.next_if(|(marked, _)| marked == key);
             let marks = here.map(|(_, marks)| marks).unwrap_or_default();
-            visit(key, Some(row), &marks)?;
-            Ok(Step::Next)
+            visit(key, Some(row), &marks)
         })?;
         for (dead, marks) in marked {
             visit(&dead, None, &marks)?;

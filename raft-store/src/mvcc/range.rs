@@ -291,6 +291,13 @@ impl Collector {
         self.kvs.len() < self.keep
     }
 
+    /// Returns how a scan goes on: without values, if the response needs no further one. A limited scan reads them all, because
+    /// [`measure`] must find the same bytes as the transaction later does, whose view has other rows whole.
+    fn next_step(&self) -> Step {
+        let needs_values = self.values && self.kvs.len() < self.keep;
+        if needs_values || self.left.limits_scans() { Step::Next } else { Step::NextHead }
+    }
+
     /// Adds a row to the result of the range. The result shares the buffers of `key` and `row` instead of copying them.
     fn take(&mut self, key: &Bytes, row: &Bytes) -> Result<(), EngineError> {
         if self.count() {
@@ -393,7 +400,7 @@ fn scan_current(view: &dyn Read, range: &KeyRange, found: &mut Collector) -> Res
         if found.count() {
             found.copy_row(key, raw)?;
         }
-        Ok(if found.left.is_exceeded() { Step::Stop } else { Step::Next })
+        Ok(if found.left.is_exceeded() { Step::Stop } else { found.next_step() })
     })
 }
 
@@ -410,6 +417,6 @@ fn scan_history(view: &dyn Read, range: &KeyRange, revision: i64, found: &mut Co
                 }
             }
         }
-        Ok(())
+        Ok(found.next_step())
     })
 }

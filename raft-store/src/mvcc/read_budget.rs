@@ -43,6 +43,11 @@ impl ReadBudget {
         Self { keeps: limits::MAX_TXN_RESPONSE_BYTES, meets: limits::MAX_TXN_READ_BYTES, exceeded: false }
     }
 
+    /// Returns whether the bytes that may be scanned are limited.
+    pub fn limits_scans(&self) -> bool {
+        self.meets <= limits::MAX_TXN_READ_BYTES
+    }
+
     /// Charges `bytes` that were scanned to the budget.
     pub fn meet(&mut self, bytes: usize) {
         take(&mut self.meets, bytes, &mut self.exceeded);

@@ -37,7 +37,8 @@ pub struct Reference<'a> {
     /// The size of the referenced value in bytes.
     pub len: u32,
     checksum: u32,
-    head: &'a [u8],
+    /// The whole row up to its value.
+    pub head: &'a [u8],
 }
 
 impl<'a> Reference<'a> {
