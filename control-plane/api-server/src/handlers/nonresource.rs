@@ -5,6 +5,7 @@
 
 mod discovery;
 mod encryption;
+mod etag;
 mod health;
 mod metrics;
 mod openapi;

@@ -9,13 +9,13 @@ use api_machinery::{
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
-use http::header::{ETAG, HeaderValue, IF_NONE_MATCH, VARY};
+use http::header::{CONTENT_TYPE, HeaderValue, VARY};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::endpoints::body::ResponseBody;
+use super::etag;
 use crate::endpoints::negotiation::{Accepted, Offered, Shape};
-use crate::endpoints::{Context, JSON, Response, render};
+use crate::endpoints::{Context, Response, render};
 use crate::handlers::Core;
 
 pub(super) fn api(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
@@ -70,17 +70,10 @@ fn aggregated(core: &Core, cx: &Context, path: &str) -> Result<Response, Status>
         serde_json::to_vec(&document).map_err(Status::internal_error)
     })?;
     let tag = format!("\"{}\"", URL_SAFE_NO_PAD.encode(document.hash));
-    let known = cx.headers.get(IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == tag.as_bytes());
-    let mut response = if known {
-        Response::new(StatusCode::NOT_MODIFIED, JSON, ResponseBody::Bytes(bytes::Bytes::new()))
-    } else {
-        Response::json(StatusCode::OK, document.body)
-    };
+    let mut response = etag::unchanged(cx, &tag).unwrap_or_else(|| Response::json(StatusCode::OK, document.body));
+    etag::set(&mut response, &tag);
     let content_type = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    for (name, text) in [(ETAG, tag.as_str()), (http::header::CONTENT_TYPE, content_type), (VARY, "Accept")] {
-        if let Ok(value) = HeaderValue::from_str(text) {
-            response.headers.insert(name, value);
-        }
-    }
+    response.headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers.insert(VARY, HeaderValue::from_static("Accept"));
     Ok(response)
 }

@@ -8,10 +8,11 @@ use api_machinery::{
 };
 use auth::query_pairs;
 use http::StatusCode;
-use http::header::{ACCEPT, CACHE_CONTROL, ETAG, EXPIRES, HeaderValue, IF_NONE_MATCH};
+use http::header::{ACCEPT, CACHE_CONTROL, EXPIRES, HeaderValue};
 use serde_json::Value;
 use structural::Crd;
 
+use super::etag;
 use crate::endpoints::body::ResponseBody;
 use crate::endpoints::{Context, JSON, Response, compression};
 use crate::handlers::Core;
@@ -47,10 +48,10 @@ pub(super) fn v2(core: &Core, cx: &Context, _rest: &str) -> Result<Response, Sta
         Ok(document)
     })?;
     let tag = format!("\"{}\"", hex::encode_upper(hash));
-    if is_known(cx, &tag) {
-        return Ok(unchanged());
+    if let Some(unchanged) = etag::unchanged(cx, &tag) {
+        return Ok(unchanged);
     }
-    set_tag(&mut response, &tag);
+    etag::set(&mut response, &tag);
     Ok(response)
 }
 
@@ -73,8 +74,8 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
         return Ok(Response::text(StatusCode::NOT_FOUND, ""));
     };
     let tag = format!("\"{hash}\"");
-    if is_known(cx, &tag) {
-        return Ok(unchanged());
+    if let Some(unchanged) = etag::unchanged(cx, &tag) {
+        return Ok(unchanged);
     }
     let (mut response, _) = cached(cx, &served, 0, &format!("/openapi/v3/{rest}"), JSON, |served| {
         let mut document = Vec::new();
@@ -84,7 +85,7 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
         };
         if written.map_err(Status::internal_error)? { Ok(document) } else { Err(Status::no_such_path()) }
     })?;
-    set_tag(&mut response, &tag);
+    etag::set(&mut response, &tag);
     if query_pairs(&cx.raw_query).any(|(key, value)| key == "hash" && value == hash) {
         response.headers.insert(CACHE_CONTROL, FOREVER);
         response.headers.insert(EXPIRES, FAR_FUTURE);
@@ -144,19 +145,4 @@ fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
         parts.definitions.extend(definitions);
     }
     parts
-}
-
-/// Returns whether the client already has the version of a document with the ETag `tag`.
-fn is_known(cx: &Context, tag: &str) -> bool {
-    cx.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes())
-}
-
-fn unchanged() -> Response {
-    Response::new(StatusCode::NOT_MODIFIED, JSON, ResponseBody::Bytes(bytes::Bytes::new()))
-}
-
-fn set_tag(response: &mut Response, tag: &str) {
-    if let Ok(value) = HeaderValue::from_str(tag) {
-        response.headers.insert(ETAG, value);
-    }
 }
