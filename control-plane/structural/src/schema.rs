@@ -64,6 +64,11 @@ impl Schema {
         self.all.get(self.index)
     }
 
+    /// Returns whether `other`, the schema of another version of the same CRD, differs from this one in nothing but descriptions.
+    pub fn is_same(&self, other: &Schema) -> bool {
+        std::ptr::eq(self.node(), other.node())
+    }
+
     /// Compiles a schema that does not come from a CRD: a kind's OpenAPI schema, which must contain everything that it refers to.
     pub fn of_document(schema: &Value) -> Schema {
         Schema::new(Props(schema))

@@ -23,6 +23,7 @@ use crate::endpoints::negotiation::{Accepted, Format, Shape};
 use crate::endpoints::table::Row;
 use crate::endpoints::{Context, JSON, Response, table};
 use crate::registry::Resource;
+use crate::registry::conversion::served_text;
 use crate::storage::cache::{CachedObject, recent_protobuf};
 use crate::storage::codec;
 use list::ListPieces;
@@ -59,8 +60,11 @@ pub(crate) fn cached(cx: &Context, resource: &Resource, stored: &CachedObject) -
 
 /// Renders an object in its storage version as a response.
 pub(crate) fn object(cx: &Context, resource: &Resource, status: StatusCode, stored: Bytes) -> Result<Response, Status> {
-    if cx.accepted.is_plain() && resource.conversion_of(&stored).is_none() && !cx.query.pretty {
-        return Ok(Response::json(status, [&stored[..], b"\n"].concat()));
+    if cx.accepted.is_plain()
+        && !cx.query.pretty
+        && let Some(served) = served_text(resource.conversion.as_ref(), &stored)
+    {
+        return Ok(Response::json(status, [&served[..], b"\n"].concat()));
     }
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
         return protobuf::object(status, cx.accepted.shape, &recent_protobuf(&stored, cx.features));

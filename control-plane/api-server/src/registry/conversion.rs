@@ -10,6 +10,7 @@ mod autoscaling;
 mod events;
 mod webhook;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use api_machinery::{ObjectExt, ObjectMutExt, Schema, Status, scan};
@@ -23,7 +24,7 @@ pub(crate) use webhook::Converter;
 #[derive(Clone)]
 pub(crate) enum Conversion {
     BuiltIn(&'static ConversionFuncs, &'static Schema),
-    Custom { served: Arc<Version>, stored: Arc<Version> },
+    Custom { served: Arc<Version>, stored: Arc<Version>, all: Arc<CustomVersions> },
 }
 
 /// All versions of a custom resource, served or not.
@@ -58,18 +59,29 @@ pub(crate) struct ConversionFuncs {
     pub from_stored: fn(&mut Value),
 }
 
-impl Conversion {
-    /// Returns whether the cached object `json` must be converted before it is served. A custom resource that is stored in the served
-    /// version need not, because its cache has applied that version's schema.
-    pub fn changes(&self, json: &[u8]) -> bool {
-        match self {
-            Self::BuiltIn(..) => true,
-            Self::Custom { served, .. } => {
-                scan::find(json, &["apiVersion"]).and_then(scan::text).as_deref() != Some(&served.api_version)
-            }
-        }
+/// Returns the cached object `json` as it is served, or `None` if `conversion` must parse it.
+///
+/// A cache has applied to each custom resource the schema of the version that it is in. So a version with the same schema prunes nothing.
+pub(crate) fn served_text<'a>(conversion: Option<&Conversion>, json: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    let (served, all) = match conversion {
+        None => return Some(json.into()),
+        Some(Conversion::BuiltIn(..)) => return None,
+        Some(Conversion::Custom { served, all, .. }) => (served, all),
+    };
+    let api_version = scan::find(json, &["apiVersion"])?;
+    let own = all.find(&scan::text(api_version)?)?;
+    if own.name == served.name {
+        return Some(json.into());
     }
+    if !own.schema.is_same(&served.schema) {
+        return None;
+    }
+    let rest = scan::from(json, &["apiVersion"])?;
+    let (before, after) = (&json[..json.len() - rest.len()], rest.strip_prefix(api_version)?);
+    Some([before, b"\"", served.api_version.as_bytes(), b"\"", after].concat().into())
+}
 
+impl Conversion {
     pub fn to_stored(&self, object: &mut Value) {
         match self {
             Self::BuiltIn(funcs, schema) => (funcs.to_stored)(object, schema),

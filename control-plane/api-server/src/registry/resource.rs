@@ -105,11 +105,6 @@ impl Resource {
         conversion.filter(|_| self.crd_state.is_none())
     }
 
-    /// Returns the conversion that the cached object `json` needs before it is served, if any.
-    pub fn conversion_of(&self, json: &[u8]) -> Option<&Conversion> {
-        self.conversion.as_ref().filter(|conversion| conversion.changes(json))
-    }
-
     /// Parses a cached object, in the API version that the kind's REST strategy (its defaulting and validation) works on. That is the
     /// storage version for a built-in kind, and the served version for a custom resource.
     pub fn parse(&self, current: &CachedObject) -> Value {

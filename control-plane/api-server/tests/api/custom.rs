@@ -217,6 +217,30 @@ async fn after_a_change_of_the_storage_version_only_objects_of_another_version_a
 }
 
 #[tokio::test]
+async fn versions_with_the_same_schema_serve_each_others_objects_without_parsing_them() {
+    let server = start().await;
+    let mut crd = gadgets();
+    crd["spec"]["versions"][1]["schema"] = crd["spec"]["versions"][0]["schema"].clone();
+    crd["spec"]["versions"][1]["schema"]["openAPIV3Schema"]["description"] = "The older version".into();
+    define(&server, &crd).await;
+    // Parsing would replace the escape.
+    let spec = r#""spec":{"color":"\u0072ed"}"#;
+    let metadata = r#""metadata":{"name":"a","namespace":"default"}"#;
+    let value = format!(r#"{{"apiVersion":"example.com/v1","kind":"Gadget",{metadata},{spec}}}"#);
+    let put = Op::Put { key: "/registry/example.com/gadgets/default/a".into(), value: value.into(), lease: 0 };
+    server.store.txn(Txn { then: vec![put], ..Txn::default() }).await.expect("stored");
+
+    let beta = GADGETS.replace("v1", "v1beta1");
+    for path in [format!("{beta}/a"), format!("{beta}?watch=1&timeoutSeconds=1"), beta] {
+        let (_, mut response) = server.http(&format!("GET {path} HTTP/1.0\r\n\r\n")).await;
+        let mut body = String::new();
+        response.read_to_string(&mut body).await.expect("read");
+        assert!(body.contains(r#"{"apiVersion":"example.com/v1beta1","kind":"Gadget","#), "{body}");
+        assert!(body.contains(spec), "{body}");
+    }
+}
+
+#[tokio::test]
 async fn changed_crd_schema_prunes_and_defaults_existing_objects_when_they_are_read() {
     let server = start().await;
     let mut crd = define(&server, &gadgets()).await;
@@ -232,6 +256,22 @@ async fn changed_crd_schema_prunes_and_defaults_existing_objects_when_they_are_r
     until(&server, &format!("{GADGETS}/a"), is_changed).await;
     let list = server.get(GADGETS).await.expect("a list");
     assert_eq!(list["items"][0]["spec"], changed);
+}
+
+#[tokio::test]
+async fn field_that_a_crd_has_dropped_is_not_served_at_an_earlier_revision() {
+    let server = start().await;
+    let mut crd = define(&server, &gadgets()).await;
+    let created = server.post(GADGETS, &gadget("a", json!({"extra": "x"}))).await.expect("created");
+    server.merge(&format!("{GADGETS}/a"), &json!({"spec": {"extra": null}})).await.expect("patched");
+    let properties = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
+    let properties = properties.and_then(Value::as_object_mut).expect("a schema");
+    properties.remove("extra");
+    properties.insert("other".into(), json!({"type": "string"}));
+    server.put(&format!("{CRDS}/gadgets.example.com"), &crd).await.expect("changed");
+    let revision = created["metadata"]["resourceVersion"].as_str().expect("a version");
+    let then = format!("{GADGETS}?resourceVersion={revision}&resourceVersionMatch=Exact");
+    until(&server, &then, |list| list.as_ref().is_ok_and(|list| list["items"][0]["spec"] == json!({"size": 3}))).await;
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use crate::endpoints::negotiation::Shape;
 use crate::endpoints::table::Columns;
 use crate::endpoints::{Context, table};
 use crate::registry::Resource;
-use crate::registry::conversion::Conversion;
+use crate::registry::conversion::{Conversion, served_text};
 use crate::storage::cache::CachedObject;
 use crate::storage::codec;
 
@@ -41,25 +41,26 @@ struct Form {
 impl Form {
     /// Appends the list's item for a stored object.
     fn write(&self, serializer: Serializer, stored: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
-        let conversion = self.conversion.as_ref().filter(|conversion| conversion.changes(stored));
-        if serializer != Serializer::Compact || conversion.is_some() {
-            return serializer.item(self.item(stored, conversion)?, out);
-        }
+        let Some(served) = served_text(self.conversion.as_ref(), stored) else {
+            return serializer.item(self.item(stored, self.conversion.as_ref())?, out);
+        };
+        let served = &served[..];
         // What the item shares with the stored object is copied as text, because parsing it would take most of the time.
         match (self.shape, self.include) {
-            (Shape::Object, _) if self.is_custom => out.extend_from_slice(stored),
-            (Shape::Metadata(version), _) => write_metadata_only(stored, version, out),
+            _ if serializer != Serializer::Compact => serializer.item(self.item(served, None)?, out)?,
+            (Shape::Object, _) if self.is_custom => out.extend_from_slice(served),
+            (Shape::Metadata(version), _) => write_metadata_only(served, version, out),
             (Shape::Table(version), IncludeObject::Metadata) => {
                 // Only a CRD's columns can show the managed fields.
-                let lean = if self.is_custom { None } else { scan::take_managed_fields(stored) };
-                let object = codec::decode(lean.as_ref().map_or(stored, |(_, rest)| rest))?;
+                let lean = if self.is_custom { None } else { scan::take_managed_fields(served) };
+                let object = codec::decode(lean.as_ref().map_or(served, |(_, rest)| rest))?;
                 serializer.item(self.row([&object, &object], version, IncludeObject::None)?, out)?;
                 // The row's last field is its object.
                 out.truncate(out.len() - "null}".len());
-                write_metadata_only(stored, version, out);
+                write_metadata_only(served, version, out);
                 out.push(b'}');
             }
-            _ => serializer.item(self.item(stored, None)?, out)?,
+            _ => serializer.item(self.item(served, None)?, out)?,
         }
         Ok(())
     }

@@ -20,6 +20,7 @@ use crate::endpoints::websocket::Messages;
 use crate::endpoints::{Context, JSON, render};
 use crate::handlers::Core;
 use crate::registry::Resource;
+use crate::registry::conversion::served_text;
 use crate::storage::cache::{
     CacheEvent, CachedObject, Caches, Change, EventType, ResumeError, Watch, event_line, recent_protobuf,
 };
@@ -101,8 +102,10 @@ impl WatchForm {
     }
 
     fn line(&self, event_type: EventType, json: &Bytes, first: bool) -> Bytes {
-        if self.accepted.is_plain() && self.resource.conversion_of(json).is_none() {
-            return event_line(event_type, json);
+        if self.accepted.is_plain()
+            && let Some(served) = served_text(self.resource.conversion.as_ref(), json)
+        {
+            return event_line(event_type, &served);
         }
         if self.is_stored_protobuf() {
             return self.protobuf(event_type, &recent_protobuf(json, self.resource.features));

@@ -106,7 +106,7 @@ impl CrdInfo {
         features: Features,
     ) -> Resource {
         let conversion = (version.name != stored.name || self.is_mixed && all.converter.is_none())
-            .then(|| Conversion::Custom { served: version.clone(), stored: stored.clone() });
+            .then(|| Conversion::Custom { served: version.clone(), stored: stored.clone(), all: all.clone() });
         Resource {
             kind: Arc::new(kind),
             version: version.name.to_string(),

@@ -283,7 +283,7 @@ impl KindCache {
     }
 
     /// Replaces each cached object that `presentation` changes. No watcher is notified, because this does not count as a change.
-    /// Afterwards, reads and watches can no longer start at earlier revisions.
+    /// If it changes one, or an earlier version in the history, the cache no longer serves reads and watches from earlier revisions.
     fn renew(&self, presentation: &dyn Presentation) {
         let mut budget = GrowthBudget::default();
         let mut has_renewed = false;
@@ -296,7 +296,8 @@ impl KindCache {
                 state.objects.insert(&new);
             }
         }
-        if !has_renewed {
+        let past: Vec<_> = self.state.read().history.after(0).filter_map(|event| event.previous.clone()).collect();
+        if !has_renewed && past.iter().all(|old| presentation.of(old, &mut budget).is_none()) {
             return;
         }
         let mut state = self.state.write();
