@@ -14,6 +14,7 @@ from .servers import REPOSITORY, TIMEOUT_SECONDS, Server, command
 
 PORT = 8080
 REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
+NO_TUNNEL = [{"op": "test", "path": "/rules/4/nonResourceURLs", "value": ["/xebec/tunnel"]}, {"op": "remove", "path": "/rules/4"}]
 
 
 def is_ready(found: list[Json]) -> bool:
@@ -46,6 +47,8 @@ class Node(Server):
 
     def start(self) -> Cost:
         self.master.start()
+        # The kubelet opens no tunnel. Without the right to one, the agent is reached by the same route.
+        self.master.kubectl("patch", "clusterrole", "xebec:node-network", "--type=json", f"--patch={json.dumps(NO_TUNNEL)}")
         self.token = command(self.xebec, "token", "create", f"--kubeconfig={self.master.kubeconfig}").decode().strip()
         command(REPOSITORY / "scripts/build-example-image.sh", self.data / "agent/images/example.tar")
         cost = super().start()
