@@ -4,5 +4,6 @@
 compile ${profile:+"-Cprofile-use=$profile"}
 BINARY=$compiled
 
-[[ $(readelf --program-headers --dynamic "$BINARY") != *@(INTERP|NEEDED)* ]] || fail "the binary is not static"
-[[ $ARCH != x86_64 || $(readelf --program-headers --dynamic "$BINARY") = *GNU_RELRO*BIND_NOW* ]] || fail "the binary lacks full RELRO"
+headers=$(readelf --program-headers --dynamic "$BINARY")
+[[ $headers != *@(INTERP|NEEDED)* ]] || fail "the binary is not static"
+[[ $ARCH != x86_64 || $headers = *GNU_RELRO*BIND_NOW* ]] || fail "the binary lacks full RELRO"

@@ -29,19 +29,16 @@ find_profdata || { rustup component add llvm-tools && find_profdata; } ||
 cargo build --profile quick --locked --workspace --bin chaos
 # rustc keeps dead code in such a build, but ours refers to parts of RocksDB that are not compiled.
 compile -Cprofile-generate -Clink-arg=-Wl,--gc-sections
-# train BENCHMARK FLAG...
+# train LOAD MASTERS
 train() {
     # With %p, each process creates a file of its own at its start, and fills it when it exits normally.
-    LLVM_PROFILE_FILE=$work/$1-%p.profraw "$CARGO_TARGET_DIR/quick/chaos" bench "$@" --start "xebec=$compiled" --data-dir "$work/$1"
-    [ -n "$(find "$work" -maxdepth 1 -name "$1-*.profraw" -size +0)" ] || fail "the server of 'chaos bench $1' wrote no profile"
-    [ -z "$(find "$work" -maxdepth 1 -name "$1-*.profraw" -empty)" ] || fail "a server of 'chaos bench $1' ended without writing its profile"
+    LLVM_PROFILE_FILE=$work/$1-$2-%p.profraw "$CARGO_TARGET_DIR/quick/chaos" bench "$1" --masters "$2" --start "xebec=$compiled" --data-dir "$work/$1-$2"
+    [ -n "$(find "$work" -maxdepth 1 -name "$1-$2-*.profraw" -size +0)" ] || fail "the server of 'chaos bench $1' wrote no profile"
+    [ -z "$(find "$work" -maxdepth 1 -name "$1-$2-*.profraw" -empty)" ] || fail "a server of 'chaos bench $1' ended without writing its profile"
 }
-train api --rounds 1 --only create,get,update,patch,list,bare-list,delete,watch,schedule,protobuf,custom
-train store --rounds 1 --only put-100,get-100,range-100,txn-100,watch-100 --seconds 1
-train day
-train fleet --size 250:3000
-train operators
-# Code that never ran is optimised for size, and only this load replicates.
-train webhooks --masters 3
+# No published result is of these loads. Code that never ran is optimised for size.
+train training 1
+train training 3
+train webhooks 1
 profile=$shipped
 "$profdata" merge --output "$profile" "$work"/*.profraw

@@ -26,6 +26,7 @@ mod selectors;
 mod servers;
 mod side_by_side;
 mod store;
+mod training;
 mod watch;
 mod watch_events;
 mod webhook;
@@ -64,6 +65,8 @@ pub enum Bench {
     Selectors(selectors::SelectorsArgs),
     /// Compare servers of etcd's v3 API on puts, gets, ranges, transactions, watches and continuous updates with compaction.
     Store(store::StoreArgs),
+    /// Run the load on which a profile-guided build is trained: tenants come and go on the masters, and then clients use a store.
+    Training(training::TrainingArgs),
 }
 
 /// Runs one benchmark, and prints its results.
@@ -77,6 +80,7 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
         Bench::Writes(args) => writes::run(args).await,
         Bench::Webhooks(args) => webhooks::run(args).await,
         Bench::Selectors(args) => selectors::run(args).await,
+        Bench::Training(args) => training::run(args).await,
         // One thread of its own: the load generator shall leave the machine to the servers.
         Bench::Store(args) => tokio::task::spawn_blocking(|| store::run(args)).await?,
     }

@@ -34,27 +34,21 @@ fn chaos(flags: &[&str]) -> Result<()> {
 /// optimization. The test is a short version of the training run in `packaging/training.sh`.
 #[test]
 #[ignore = "slow"]
-fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()> {
-    for load in ["api --only=create --operations=100", "store --only=put-100 --seconds=0.1"] {
-        let directory = tempfile::tempdir()?;
-        let program = directory.path().join("xebec");
-        let script = r#"#!/bin/sh
-            setpriv --pdeathsig KILL "$SERVER" "$@" &
-            trap 'kill $!; wait $!; echo $? >ended' TERM
-            wait"#;
-        std::fs::write(&program, script)?;
-        std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
-        let mut chaos = Command::new(built("chaos")?);
-        chaos.arg("bench").args(load.split(' '));
-        chaos.args(["--rounds=1", "--start=xebec=./xebec"]);
-        chaos.env("SERVER", binary()?).current_dir(&directory);
-        let output = chaos.output()?;
-        let why = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{load}: {why}");
-        let code = std::fs::read_to_string(directory.path().join("ended"));
-        let code = code.with_context(|| format!("{load}: the server was killed"))?;
-        ensure!(code == "0\n", "{load}: the server ended with {code}");
-    }
+fn training_load_runs_and_stops_its_servers_gracefully() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let program = directory.path().join("xebec");
+    let script = r#"#!/bin/sh
+        setpriv --pdeathsig KILL "$SERVER" "$@" &
+        trap 'kill $!; wait $!; echo "$1 $?" >>ended' TERM
+        wait"#;
+    std::fs::write(&program, script)?;
+    std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    let mut chaos = Command::new(built("chaos")?);
+    chaos.args(["bench", "training", "--scale=0.03", "--start=xebec=./xebec"]);
+    let output = chaos.env("SERVER", binary()?).current_dir(&directory).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let ended = std::fs::read_to_string(directory.path().join("ended")).context("the servers were killed")?;
+    ensure!(ended == "server 0\nstore 0\n", "the servers ended with: {ended}");
     Ok(())
 }
 

@@ -87,13 +87,18 @@ impl Session {
     /// Returns a simulated client program that requests JSON, as clients of custom resources do. `number` selects the connection that it
     /// uses.
     pub fn dynamic(&self, name: &'static str, number: usize) -> Program<'_> {
-        Program { connection: self.connection(number).named(name), latency: &self.latency }
+        self.program(self.connection(number).named(name))
     }
 
     /// Returns a simulated client program called `name` that uses the connection `number`. It requests protobuf responses, as typed clients
     /// of built-in kinds do.
     pub fn typed(&self, name: &'static str, number: usize) -> Program<'_> {
-        Program { connection: self.connection(number).named(name).accepting(PROTOBUF), latency: &self.latency }
+        self.program(self.connection(number).named(name).accepting(PROTOBUF))
+    }
+
+    /// Returns a simulated client program that uses `connection`.
+    pub fn program(&self, connection: Connection) -> Program<'_> {
+        Program { connection, latency: &self.latency }
     }
 
     /// Creates the benchmark's namespace, and waits until it has the default ServiceAccount, which pods need.
