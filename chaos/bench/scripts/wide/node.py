@@ -47,7 +47,7 @@ class Node(Server):
 
     def start(self) -> Cost:
         self.master.start()
-        # The kubelet opens no tunnel. Without the right to one, the agent is reached by the same route.
+        # The kubelet opens no tunnel. Without the permission for one, the agent is reached by the same route.
         self.master.kubectl("patch", "clusterrole", "xebec:node-network", "--type=json", f"--patch={json.dumps(NO_TUNNEL)}")
         self.token = command(self.xebec, "token", "create", f"--kubeconfig={self.master.kubeconfig}").decode().strip()
         command(REPOSITORY / "scripts/build-example-image.sh", self.data / "agent/images/example.tar")

@@ -79,7 +79,7 @@ fn pipeline_definition() -> Value {
     }})
 }
 
-/// Returns a tenant's namespace, its limits, and the account `deployer` with its rights.
+/// Returns a tenant's namespace, its limits, and the account `deployer` with its permissions.
 pub fn home(name: &str) -> [(String, Value); 6] {
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let limits = json!({"spec": {"limits": [{"type": "Container", "default": {"memory": "128Mi"}}]}});
