@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build testbed check test test-all test-gate test-long failover test-cargo-install coverage check-costs lint setup kubectl images package release root
+.PHONY: up down ha ha-down clean-data build testbed check test test-all test-gate test-long failover test-cargo-install coverage check-costs lint lint-gate setup kubectl images package release root
 SHELL = /bin/bash
 # Prerequisites run in their order: `setup` installs what the later ones need.
 .NOTPARALLEL:
@@ -103,3 +103,7 @@ check-costs: setup
 
 lint: setup
 	@scripts/lint.sh
+
+# The lints that the gate runs.
+lint-gate: setup
+	@scripts/lint.sh --gate

@@ -62,7 +62,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-all
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-all lint
 
   coverage:
     needs: last-release
