@@ -100,6 +100,15 @@ impl Types {
         }
     }
 
+    /// Prunes and defaults a custom resource that the server itself has changed. Upstream does that when it reads the object, but our caches
+    /// serve it as it was written.
+    pub fn restored(&self, mut object: Value) -> Value {
+        if let Self::Custom(version) = self {
+            version.schema.restore(&mut object);
+        }
+        object
+    }
+
     /// Applies a strategic merge patch to an object. Returns `None` if the type does not define how its lists merge.
     pub fn strategic_merge(&self, object: &Value, patch: &Value) -> Option<Result<Value, StrategicMergeError>> {
         let Self::BuiltIn(Some(BuiltInType { schema, id }), _) = self else {

@@ -483,6 +483,25 @@ async fn scale_update_whose_body_names_another_namespace_is_rejected() {
 }
 
 #[tokio::test]
+async fn custom_resource_is_pruned_and_defaulted_after_a_write_to_its_scale() {
+    let server = start().await;
+    let mut crd = gadgets();
+    let versions = &mut crd["spec"]["versions"];
+    versions[0]["subresources"]["scale"]["specReplicasPath"] = ".spec.unknown".into();
+    versions[1]["schema"] = versions[0]["schema"].clone();
+    versions[1]["schema"]["openAPIV3Schema"]["description"] = "The older version".into();
+    define(&server, &crd).await;
+    let without_spec = json!({"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": "a"}});
+    server.post(GADGETS, &without_spec).await.expect("created");
+
+    let scale = server.merge(&format!("{GADGETS}/a/scale"), &json!({"spec": {"replicas": 2}})).await;
+    assert_eq!(scale.expect("scaled")["spec"], json!({}));
+    for path in [GADGETS, &GADGETS.replace("v1", "v1beta1")] {
+        assert_eq!(server.get(&format!("{path}/a")).await.expect("read")["spec"], json!({"size": 3}), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_custom_resource_named_events_does_not_expire() {
     let server = start().await;
     let mut crd = gadgets();

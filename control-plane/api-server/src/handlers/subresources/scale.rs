@@ -41,7 +41,13 @@ pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: Re
     let change = verbs::Change::Apply(&write);
     let path = UpdatePath::Body(&BODY);
     let json = verbs::update_object(core, cx, resource, path, change, dry_run).await?;
-    response(cx, scale_of(resource, &render::served(resource, &json)?)?)
+    let object = render::served(resource, &json)?;
+    let mut scale = patched_scale(resource, &object)?;
+    // The schema of a custom resource may have pruned the replica count.
+    if scale_of(resource, &object).is_err() {
+        scale.remove_field(REPLICAS);
+    }
+    response(cx, scale)
 }
 
 fn response(cx: &Context, scale: Value) -> Result<Response, Status> {

@@ -388,7 +388,7 @@ async fn validated(
         UpdatePath::Admitted => return Ok((object, Vec::new())),
         UpdatePath::Body(body) => {
             attributes.object = Some((body.of)(resource, &object)?);
-            Some(object)
+            Some(resource.types.restored(object))
         }
         _ => admission_chain::show(&mut attributes, resource, object),
     };
